@@ -25,6 +25,9 @@ pub const FOUND_RUNS_MAX: u32 = 1_000;
 /// The instruction limit under the first semantics version.
 const INSTRUCTIONS_ONCE: i64 = 100_000_000;
 
+/// Room for terms with a caller, which every writing script has in a cluster with one group.
+const USUAL_BYTES: usize = 128;
+
 /// The prefix of the caller field.
 const BY: &[u8] = b" by:";
 /// The separator before the caller's permissions.
@@ -37,10 +40,10 @@ const SLOTS: &[u8] = b" slots:";
 const CALLS: &[u8] = b" calls:";
 
 /// The prefix of the reader field.
-const READER: &str = " reader:";
+const READER: &[u8] = b" reader:";
 
 /// The prefix of the port field.
-const PORT: &str = " port:";
+const PORT: &[u8] = b" port:";
 
 /// The cluster port by which a script has come. The script may run on another node, which answers in the place of that one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,9 +55,9 @@ pub struct ClusterPort {
 }
 
 impl ClusterPort {
-    fn encode(self) -> String {
+    fn encode(self) -> Vec<u8> {
         let flags = u8::from(self.is_replica_port) | u8::from(self.is_tls) << 1;
-        format!("{PORT}{:x},{flags}", self.node)
+        format!("{:x},{flags}", self.node).into_bytes()
     }
 
     fn decode(word: &[u8]) -> Option<Self> {
@@ -149,62 +152,74 @@ impl<'a> Terms<'a> {
     }
 
     pub fn encode(self) -> Vec<u8> {
-        let full = if self.is_full { " full" } else { "" };
-        let first = if self.may_be_put_off { " first" } else { "" };
-        let copies = if self.on_copies { " copies" } else { "" };
-        let replica = if self.is_on_replica { " replica" } else { "" };
-        let found = self.found_keys;
-        let found = found.map_or(String::new(), |found| format!(" found{found}"));
-        let counted = |name, count| match count {
-            0 => String::new(),
-            count => format!(" {name}{count}"),
+        let mut bytes = Vec::with_capacity(USUAL_BYTES);
+        let mut put = |name: &[u8], value: &[u8]| {
+            bytes.extend_from_slice(name);
+            bytes.extend_from_slice(value);
         };
-        let (names, runs) = (
-            counted("names", self.without_values),
-            counted("runs", self.runs),
-        );
-        let reader = (self.reader).map_or(String::new(), |ScriptReader { client, since }| {
-            format!("{READER}{:x},{:x},{since:x}", client.node, client.id)
-        });
-        let port = self.port.map_or(String::new(), ClusterPort::encode);
-        let terms = format!(
-            "{}{full}{first}{copies}{replica}{found}{names}{runs}{reader}{port}",
-            self.instructions_max
-        );
-        let names = self.names.map(|names| [CALLS, names].concat());
-        let rights = self.rights.map(|rights| [AS, rights].concat());
-        let (names, rights) = (names.unwrap_or_default(), rights.unwrap_or_default());
-        let caller = self.caller.map(|caller| [BY, caller].concat());
-        [
-            terms.into_bytes(),
-            (self.full_databases).map_or(Vec::new(), |list| [OVER, list].concat()),
-            (self.slots).map_or(Vec::new(), |slots| [SLOTS, slots].concat()),
-            caller.unwrap_or_default(),
-            names,
-            rights,
-        ]
-        .concat()
+        let mut digits = itoa::Buffer::new();
+        put(b"", digits.format(self.instructions_max).as_bytes());
+        for (name, is_set) in [
+            (" full", self.is_full),
+            (" first", self.may_be_put_off),
+            (" copies", self.on_copies),
+            (" replica", self.is_on_replica),
+        ] {
+            if is_set {
+                put(name.as_bytes(), b"");
+            }
+        }
+        for (name, count) in [
+            (" found", self.found_keys),
+            (" names", Some(self.without_values).filter(|it| *it > 0)),
+            (" runs", Some(self.runs).filter(|it| *it > 0)),
+        ] {
+            if let Some(count) = count {
+                put(name.as_bytes(), digits.format(count).as_bytes());
+            }
+        }
+        let reader = self.reader.map(encode_reader);
+        let port = self.port.map(ClusterPort::encode);
+        for (name, value) in [
+            (READER, reader.as_deref()),
+            (PORT, port.as_deref()),
+            (OVER, self.full_databases),
+            (SLOTS, self.slots),
+            (BY, self.caller),
+            (CALLS, self.names),
+            (AS, self.rights),
+        ] {
+            if let Some(value) = value {
+                put(name, value);
+            }
+        }
+        bytes
     }
 
     fn decode(bytes: &'a [u8]) -> Option<Self> {
-        let (terms, rights) = match memchr::memmem::find(bytes, AS) {
-            Some(at) => (&bytes[..at], Some(&bytes[at + AS.len()..])),
-            None => (bytes, None),
-        };
-        let mut words = terms.split(|byte| *byte == b' ');
+        // Splits off the first word. The rest keeps its leading space.
+        let split =
+            |bytes: &'a [u8]| bytes.split_at(memchr::memchr(b' ', bytes).unwrap_or(bytes.len()));
+        let (instructions_max, mut rest) = split(bytes);
         let mut terms = Self {
-            instructions_max: ringfort_store::canonical_int(words.next()?)?,
-            rights,
+            instructions_max: ringfort_store::canonical_int(instructions_max)?,
             ..Self::of(crate::Call::SEMANTICS_NEWEST)
         };
-        for word in words {
+        while !rest.is_empty() {
+            // The permissions come last, because they contain spaces.
+            terms.rights = rest.strip_prefix(AS);
+            if terms.rights.is_some() {
+                break;
+            }
+            let word;
+            (word, rest) = split(&rest[1..]);
             match word {
                 b"full" => terms.is_full = true,
                 word if word.starts_with(&BY[1..]) => terms.caller = Some(&word[BY.len() - 1..]),
-                word if word.starts_with(&READER.as_bytes()[1..]) => {
+                word if word.starts_with(&READER[1..]) => {
                     terms.reader = Some(decode_reader(&word[READER.len() - 1..])?)
                 }
-                word if word.starts_with(&PORT.as_bytes()[1..]) => {
+                word if word.starts_with(&PORT[1..]) => {
                     terms.port = Some(ClusterPort::decode(&word[PORT.len() - 1..])?)
                 }
                 word if word.starts_with(&SLOTS[1..]) => {
@@ -329,6 +344,10 @@ impl<'a> Terms<'a> {
     }
 }
 
+fn encode_reader(ScriptReader { client, since }: ScriptReader) -> Vec<u8> {
+    format!("{:x},{:x},{since:x}", client.node, client.id).into_bytes()
+}
+
 fn decode_reader(word: &[u8]) -> Option<ScriptReader> {
     let mut fields = std::str::from_utf8(word).ok()?.split(',');
     let mut hex = || u128::from_str_radix(fields.next()?, 16).ok();
@@ -353,6 +372,13 @@ mod tests {
         assert_eq!(caller.address, b"/a_b_:0");
         assert_eq!(caller.user, b"default");
         assert_eq!(ScriptCaller::decode(b"1\n2\naddress"), None);
+    }
+
+    #[test]
+    fn logged_terms_keep_their_bytes() {
+        let logged: &[u8] = b"7 full first copies replica found0 names2 runs1 reader:a,9,1f port:b,3 over:1,15 slots:00000fff \
+            by:a\n9\n[::1]:5\nu calls:61:GET as u\non ~a as b*";
+        assert_eq!(Terms::decode(logged).unwrap().encode(), logged);
     }
 
     #[test]
@@ -388,7 +414,15 @@ mod tests {
             };
             assert_eq!(Terms::decode(&terms.encode()), Some(terms));
         }
-        for senseless in [&b""[..], b"x", b"7 so", b"7 found", b"7 found-1"] {
+        for senseless in [
+            &b""[..],
+            b"x",
+            b"7 ",
+            b"7 as",
+            b"7 so",
+            b"7 found",
+            b"7 found-1",
+        ] {
             assert_eq!(Terms::decode(senseless), None);
         }
     }

@@ -1,6 +1,11 @@
 //! Who has called a script, for the logs and notifications of the node that runs it.
 
+use std::io::Write;
+
 use crate::Session;
+
+/// The length of a [`ScriptClient`] in hexadecimal, and of the separators of a [`ScriptCaller`].
+const IDS_BYTES_MAX: usize = 32 + 16 + 3;
 
 /// The caller of a script, for ACL LOG and for the audit line of a flush.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,9 +18,16 @@ pub struct ScriptCaller<'a> {
 impl<'a> ScriptCaller<'a> {
     /// The caller of a session on `node`, as one word for [`Terms::caller`].
     pub fn encode(node: u128, session: &Session) -> Vec<u8> {
-        let address = session.address.replace([' ', '\n'], "_");
-        let head = format!("{node:x}\n{:x}\n{address}\n", session.id);
-        [head.as_bytes(), session.user_name()].concat()
+        let (address, user) = (session.address.as_bytes(), session.user_name());
+        let mut word = Vec::with_capacity(IDS_BYTES_MAX + address.len() + user.len());
+        writeln!(word, "{node:x}\n{:x}", session.id).expect("a vector takes all");
+        word.extend(address.iter().map(|byte| match byte {
+            b' ' | b'\n' => b'_',
+            byte => *byte,
+        }));
+        word.push(b'\n');
+        word.extend_from_slice(user);
+        word
     }
 
     pub fn decode(word: &'a [u8]) -> Option<Self> {
