@@ -10,6 +10,8 @@ use crate::plan::SECOND;
 
 /// In a scenario, an entry with this text and a digit takes that many seconds.
 pub const TAKES_SECONDS: &str = "takes-seconds:";
+/// With this text too, only the leader takes that long, as for a script whose followers get its effects.
+pub const ON_LEADER: &str = "on-leader";
 
 #[derive(Default)]
 pub struct LongCommands {
@@ -23,8 +25,10 @@ pub struct LongCommands {
 impl LongCommands {
     /// `None` for an ordinary entry.
     pub fn time_of(&mut self, group: &GroupReplica, entry: &LogEntry) -> Option<Micros> {
-        if let Some(at) = memchr::memmem::find(&entry.data, TAKES_SECONDS.as_bytes()) {
-            return Some(u64::from(entry.data[at + TAKES_SECONDS.len()] - b'0') * SECOND);
+        let find = |text: &str| memchr::memmem::find(&entry.data, text.as_bytes());
+        if let Some(at) = find(TAKES_SECONDS) {
+            let takes = u64::from(entry.data[at + TAKES_SECONDS.len()] - b'0') * SECOND;
+            return (group.leads() || find(ON_LEADER).is_none()).then_some(takes);
         }
         let key = (group.replica.group(), entry.index);
         // The leader is the first to apply an entry.

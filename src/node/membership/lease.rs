@@ -85,15 +85,16 @@ struct State {
     confirmed_at: Option<Monotonic>,
     /// When the lease was first found missing.
     missed_at: Option<Monotonic>,
-    /// When the node last ran, and when it last did so after a stall or a long command.
+    /// When the node last ran.
     ran_at: Option<Monotonic>,
-    resumed_at: Option<Monotonic>,
+    /// When a stall of this node, or a long command on any node, last stood in the way of a renewal.
+    hindered_at: Option<Monotonic>,
 }
 
 impl State {
     fn note_running(&mut self, now: Monotonic) {
         if (self.ran_at.replace(now)).is_some_and(|it| now.since(it) > timers::STALL) {
-            self.resumed_at = Some(now);
+            self.hindered_at = Some(now);
         }
     }
 }
@@ -158,8 +159,12 @@ impl MetadataLease {
     }
 
     /// Every worker calls this on each tick.
-    pub fn tick(&self, now: Monotonic) {
-        self.state.locked().note_running(now);
+    pub fn tick(&self, now: Monotonic, are_others_executing: bool) {
+        let mut state = self.state.locked();
+        state.note_running(now);
+        if are_others_executing {
+            state.hindered_at = Some(now);
+        }
     }
 
     /// What becomes of a request that has found the lease missing. `wait_ms` is how long commands wait for a leader.
@@ -171,9 +176,9 @@ impl MetadataLease {
         }
         let waited = now.since(*state.missed_at.get_or_insert(now));
         state.note_running(now);
-        // A node that was stalled has not had its attempt yet.
+        // A node that was hindered has not had its attempt yet.
         let may_renew =
-            (state.resumed_at).is_some_and(|it| now.since(it) < timers::METADATA_LEASE_REQUEST);
+            (state.hindered_at).is_some_and(|it| now.since(it) < timers::METADATA_LEASE_REQUEST);
         match need {
             _ if waited < timers::METADATA_LEASE_REQUEST => Passage::Wait,
             Need::Attempt => Passage::Open,

@@ -118,12 +118,13 @@ impl Conditions {
 pub(crate) fn tick(mut parts: RaftParts) {
     let (now, state) = (parts.cx.refresh_monotonic(), &mut parts.raft.conditions);
     let shared = &parts.cx.shared;
-    shared.topology.lease.tick(now);
+    let are_others_executing = shared.executions.has_others(now);
+    shared.topology.lease.tick(now, are_others_executing);
     let gap_us = state
         .ticked_at
         .replace(now)
         .map_or(0, |at| now.since_us(at));
-    let executed_us = (parts.cx.execution).tick(gap_us, shared.executions.has_others(now));
+    let executed_us = (parts.cx.execution).tick(gap_us, are_others_executing);
     if executed_us > 0 {
         parts.raft.contacts.discount(executed_us, now);
         // The replicas of a long command fall silent at different times, which looks like a bad link.

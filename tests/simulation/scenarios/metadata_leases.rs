@@ -10,6 +10,7 @@ use super::support::{
     ask, next_reply, simulated, sleep, until, with, with_six_machines, TestCluster, TestConnection,
 };
 use crate::cluster::machine_of;
+use crate::long_commands::{ON_LEADER, TAKES_SECONDS};
 use crate::plan::SECOND;
 
 fn send(client: &mut TestConnection, line: &str) {
@@ -175,5 +176,21 @@ fn a_node_that_stalls_without_a_lease_asks_for_one_before_it_refuses() {
             assert_eq!(next_reply(&mut client), ":0");
             sleep(15 * SECOND);
         }
+    });
+}
+
+/// With one node down, the last one gets its lease only from the busy leader. Its clients got CLUSTERDOWN instead of waiting.
+#[test]
+fn a_node_waits_for_its_lease_while_another_runs_a_long_command() {
+    simulated(|| {
+        let cluster = whole_cluster();
+        cluster.until_leads(0);
+        let (mut slow, mut other) = (cluster.connect(0), cluster.connect(1));
+        cluster.kill(2);
+        sleep(2 * SECOND);
+        send(&mut slow, &format!("SET slow {TAKES_SECONDS}9{ON_LEADER}"));
+        sleep(4 * SECOND);
+        assert_eq!(ask(&mut other, &["INCR", "counter"]), ":1");
+        assert_eq!(next_reply(&mut slow), "+OK");
     });
 }
