@@ -123,6 +123,11 @@ impl FlushBarrier {
         self.is_near.store(is_near, Relaxed);
     }
 
+    /// A long command delays the flush, but does not make it fail.
+    pub(crate) fn restart_wait(&self) {
+        self.state.locked().held_since_ms = None;
+    }
+
     /// `wait_ms` is how long commands wait for a group without a leader.
     pub(crate) fn passage(&self, command: &Registered, session: &Session, wait_ms: u64) -> Passage {
         if !self.is_near() || session.is_own || !may_use_first_database(command, session) {

@@ -125,6 +125,9 @@ pub(crate) fn tick(mut parts: RaftParts) {
         .replace(now)
         .map_or(0, |at| now.since_us(at));
     let executed_us = (parts.cx.execution).tick(gap_us, are_others_executing);
+    if are_others_executing || executed_us > 0 {
+        shared.topology.flush_barrier.restart_wait();
+    }
     if executed_us > 0 {
         parts.raft.contacts.discount(executed_us, now);
         // The replicas of a long command fall silent at different times, which looks like a bad link.

@@ -4,8 +4,11 @@ use std::io::{BufRead, Write};
 
 use ringfort_cluster::sim::Micros;
 
-use super::support::{ask, both_ways, connect_now, sleep, until, with, TestCluster};
+use super::support::{
+    ask, both_ways, connect_now, next_reply, simulated, sleep, until, with, TestCluster,
+};
 use crate::cluster::MEMCACHED_PORT;
+use crate::long_commands::{ON_LEADER, TAKES_SECONDS};
 use crate::plan::SECOND;
 
 const KEYS: usize = 100;
@@ -114,6 +117,28 @@ fn a_flush_divides_old_items_from_new_ones_whenever_a_node_hangs() {
             until("the cluster is whole", || cluster.is_whole());
             let keys = ["old", "new"].map(|key| cluster.ask(hung, &["EXISTS", key]));
             assert_eq!(keys, [":0", ":1"], "node {hung} at {offset_us}");
+        }
+    });
+}
+
+#[test]
+fn commands_wait_for_a_flush_that_a_long_command_delays() {
+    simulated(|| {
+        let cluster = filled_cluster();
+        for place in ["", ON_LEADER] {
+            cluster.until_leads(0);
+            let mut clients = [0, 1, 2].map(|at| cluster.connect(at));
+            let mut slow = cluster.connect(0);
+            flush_all(0, 2);
+            let request = format!("SET slow {TAKES_SECONDS}9{place}\r\n");
+            slow.0.get_mut().write_all(request.as_bytes()).unwrap();
+            sleep(3 * SECOND);
+            for client in &mut clients {
+                client.0.get_mut().write_all(b"EXISTS 1\r\n").unwrap();
+            }
+            assert_eq!(clients.each_mut().map(next_reply), [":0"; 3]);
+            assert_eq!(next_reply(&mut slow), "+OK");
+            assert_eq!(ask(&mut slow, &["SET", "1", "v"]), "+OK");
         }
     });
 }
