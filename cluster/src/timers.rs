@@ -206,6 +206,10 @@ pub const LOCK_RENEWAL: Duration = secs(1);
 pub const LONG_COMMAND: Duration = millis(200);
 /// How long locks are held for a local replica to catch up. The leader then has to send the values.
 pub const LOCAL_COPY_WAIT: Duration = millis(500);
+/// A batch of runs waits this long for a group that has no leader.
+pub const LEADERLESS_STALL: Duration = millis(200);
+/// It waits this long for any other, and not at all for a key that has been locked for this long.
+pub const BATCH_STALL: Duration = secs(1);
 /// A prepare or stage record is an orphan after this long. Counted in cycles, as are the next four.
 pub const PREPARED_ORPHAN: Duration = millis(600);
 /// The same at a new leader, because the keys have already waited for the election.

@@ -103,27 +103,6 @@ pub fn compressed(
     saves.then(|| OwnedArgs::copy_of(&encoded.as_args()))
 }
 
-/// One call with the pairs of several calls of MSET, each plain or compressed. It has the compressed
-/// form if any of them has.
-pub fn joined_mset<'a>(calls: impl Iterator<Item = Args<'a>> + Clone) -> OwnedArgs {
-    let is_compressed = calls.clone().any(|call| is_compressed_form(call.at(0)));
-    let mut joined = OwnedArgs::new([if is_compressed { "RF.LZMSET" } else { "MSET" }]);
-    for call in calls {
-        if is_compressed_form(call.at(0)) == is_compressed {
-            joined.extend(call.from(1));
-            continue;
-        }
-        for key in (1..call.len()).step_by(2) {
-            joined.extend([call.at(key)]);
-            joined.extend_with(|out| {
-                out.push(PLAIN);
-                out.extend_from_slice(call.at(key + 1));
-            });
-        }
-    }
-    joined
-}
-
 /// The call that a compressed form was made from, for SLOWLOG, MONITOR and ACL checks.
 pub fn original(args: &Args) -> Option<(&'static Registered, OwnedArgs)> {
     let name = args.get(0).filter(|name| is_compressed_form(name))?;

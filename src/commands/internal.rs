@@ -146,13 +146,12 @@ pub static COMMANDS: &[Command] = &[
         ..Command::BASE
     },
     Command {
-        name: "RF.AFTER",
+        name: sessions::AFTER,
         since: "8.2.0",
         family: CommandFamily::Transactions,
         complexity: "O(N), N: keys",
-        summary: "Runs MGET or EXISTS unless a transaction has written a key after a log index.",
-        arity: Arity::AtLeast(4),
-        keys: &[KeySpec::range(3, -1, 1, KeyFlags::RO_ACCESS)],
+        summary: "Runs a read unless its keys have changed after a log index.",
+        arity: Arity::AtLeast(3),
         flags: Flags::READONLY.and(Flags::INTERNAL),
         semantics: VERSIONS_SINCE,
         run: Run::Read(|_, _, _| Err(NOT_UNWRAPPED)),

@@ -6,7 +6,7 @@
 //! RF.LOCK id mode[:options] database key...
 //! RF.LOCKALL id mode map-version[:slots] key...
 //! RF.STAGE id head item...          the items are those of RF.EXEC
-//! RF.RESOLVE id replies             1 if the caller wants the replies of the commands
+//! RF.RESOLVE id query
 //! RF.SEAL id receipts
 //! RF.PREPARE id decider effect...   also RF.TAKE
 //! RF.COMMIT id others[;receipts] effect...
@@ -97,7 +97,7 @@ pub enum Step {
     /// Vote for the transaction, in parallel commit.
     Stage(StageHead),
     /// Say how it has voted. If it has not, it never will.
-    Resolve { wants_replies: bool },
+    Resolve(Query),
     /// Turn a tentative [`Step::Stage`] into the commit.
     Seal,
     /// Store effects that another group decides, in two-phase commit.
@@ -122,9 +122,7 @@ impl Step {
             StepKind::LockAll => Self::LockAll(LockMode::parse(args.get(2)?)?),
             StepKind::Release => Self::Release,
             StepKind::Stage => Self::Stage(StageHead::of(args)?),
-            StepKind::Resolve => Self::Resolve {
-                wants_replies: args.get(2)? == YES,
-            },
+            StepKind::Resolve => Self::Resolve(Query::parse(args.get(2)?)),
             StepKind::Seal => Self::Seal,
             StepKind::Prepare => Self::Prepare,
             StepKind::Take => Self::Take,
@@ -146,12 +144,7 @@ impl Step {
     pub fn wants_replies(&self) -> bool {
         match self {
             Self::Stage(head) => head.wants_replies,
-            step => {
-                *step
-                    == Self::Resolve {
-                        wants_replies: true,
-                    }
-            }
+            step => matches!(step, Self::Resolve(Query::Replies | Query::Withdraw)),
         }
     }
 }
@@ -164,9 +157,32 @@ pub fn id_of(step: &Args) -> Option<TransactionId> {
     step.get(1)?.try_into().ok().map(TransactionId)
 }
 
+/// What a [`Step::Resolve`] asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Query {
+    /// The vote, which is then *confirmed*: the caller may commit because of it.
+    Vote,
+    /// The same, with the replies of the commands.
+    Replies,
+    /// The vote, which may still be withdrawn.
+    Peek,
+    /// Abort, unless the vote is confirmed. Otherwise it is like [`Query::Replies`].
+    Withdraw,
+}
+
+impl Query {
+    const WORDS: [&[u8]; 4] = [NO, YES, b"peek", b"withdraw"];
+
+    pub fn parse(word: &[u8]) -> Self {
+        let mut others = [Self::Replies, Self::Peek, Self::Withdraw].into_iter();
+        let found = others.find(|it| Self::WORDS[*it as usize] == word);
+        found.unwrap_or(Self::Vote)
+    }
+}
+
 /// The arguments of a [`Step::Resolve`].
-pub fn resolve_args(id: TransactionId, wants_replies: bool) -> OwnedArgs {
-    StepKind::Resolve.args(id, &[if wants_replies { YES } else { NO }])
+pub fn resolve_args(id: TransactionId, query: Query) -> OwnedArgs {
+    StepKind::Resolve.args(id, &[Query::WORDS[query as usize]])
 }
 
 /// A position in the lock queues of all groups.
@@ -287,6 +303,10 @@ pub struct StageHead {
     /// The transaction has locked its keys earlier, and fails if it has lost them.
     pub is_locked: bool,
     pub wants_replies: bool,
+    /// Its commands were sent one by one, so the leader must refuse it if it has no room for one of them.
+    pub is_run: bool,
+    /// One of these may use a key that an earlier one has pushed to. Blocked clients would have to be served in between.
+    pub follows_push: bool,
     pub participants: SmallVec<[u32; 8]>,
 }
 
@@ -295,7 +315,12 @@ impl StageHead {
     /// little-endian.
     pub fn encode(&self) -> Vec<u8> {
         let mut head = [self.fence, self.ran_at.0].map(u64::to_le_bytes).concat();
-        head.push(u8::from(self.is_locked) | u8::from(self.wants_replies) << 1);
+        head.push(
+            u8::from(self.is_locked)
+                | u8::from(self.wants_replies) << 1
+                | u8::from(self.is_run) << 2
+                | u8::from(self.follows_push) << 3,
+        );
         head.extend(group_ids::words(&self.participants).flatten());
         head
     }
@@ -309,6 +334,8 @@ impl StageHead {
             ran_at: Timestamp(u64::from_le_bytes(*ran_at)),
             is_locked: flags & 1 != 0,
             wants_replies: flags & 2 != 0,
+            is_run: flags & 4 != 0,
+            follows_push: flags & 8 != 0,
             participants: group_ids::read(shards).collect(),
         })
     }
@@ -333,6 +360,8 @@ pub const SETTLED: &[u8] = b"+SETTLED\r\n";
 pub const LOST: &str = "RF.LOST the locks of the transaction are gone";
 /// See [`StepError::Taken`].
 pub const TAKEN: &str = "RF.TAKEN another transaction has locked a key";
+/// [`StepError::Taken`] for a run, if waiting is probably futile.
+pub const STALLED: &str = "RF.TAKEN a stalled transaction has locked a key";
 /// See [`StepError::Forgotten`].
 pub const FORGOTTEN: &str = "RF.FORGOTTEN a shard of the transaction has restarted empty";
 
@@ -422,10 +451,8 @@ mod tests {
             (finish(Ending::Void), "RF.FINISH void"),
             (
                 (
-                    resolve_args(ID, true),
-                    Step::Resolve {
-                        wants_replies: true,
-                    },
+                    resolve_args(ID, Query::Replies),
+                    Step::Resolve(Query::Replies),
                 ),
                 "RF.RESOLVE 1",
             ),

@@ -29,7 +29,7 @@ pub use entries_table::COMMANDS as ENTRIES;
 pub use groups_table::COMMANDS as GROUPS;
 pub use waiting::{
     announcement, check, group_checks, last_ids_query, split_by_stream, with_last_ids,
-    AwaitedStreams, CHECKED_READS_SINCE, COMMANDS as WAITING, READ_AFTER,
+    AwaitedStreams, CHECKED_READS_SINCE, COMMANDS as WAITING,
 };
 
 pub(super) use add::{runs_on_bare, with_id};

@@ -47,9 +47,12 @@ impl Capability {
     pub const HELD_READS: Self = Self::since(ringfort_commands::held_reads::HELD_READS_SINCE);
     /// What a blocked command takes for a client that is gone is put back.
     pub const PUT_BACKS: Self = Self::since(internal::put_back::PUT_BACK_SINCE);
-    /// RF.XAFTER and RF.HASGROUP.
+    /// RF.HASGROUP.
     pub const CHECKED_STREAM_READS: Self =
         Self::since(ringfort_commands::streams::CHECKED_READS_SINCE);
+
+    /// Replicas can prove that keys have not changed, for any read. A forwarded command says whether it follows others.
+    pub const ORDERED_RUNS: Self = Self::since(internal::staged::RUNS_SINCE);
 
     // Transactions.
 

@@ -103,6 +103,8 @@ const LARGE_BYTES: usize = 1 << 20;
 /// The capacity reserved when the first argument is added.
 const FIRST_BYTES: usize = 128;
 const FIRST_ARGS: usize = 12;
+/// The header of an argument in a request is shorter.
+const GAP_BYTES_MAX: u32 = 16;
 
 /// An argument vector that owns its bytes, for tests and for commands that the node makes itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -182,6 +184,21 @@ impl OwnedArgs {
             }
             self.extend_with(|buf| buf.extend_from_slice(arg));
         }
+    }
+
+    /// Like [`OwnedArgs::extend`]. Arguments that lie close together, as those of a request do, are copied at once, with what is between them.
+    #[inline]
+    pub fn append(&mut self, args: &Args) {
+        let (bytes, spans) = args.parts();
+        let is_near = |it: &[Span]| it[1].0.wrapping_sub(it[0].1) <= GAP_BYTES_MAX;
+        let ends = spans.first().zip(spans.last());
+        let Some((first, last)) = ends.filter(|_| spans.windows(2).all(is_near)) else {
+            return self.extend(args.from(0));
+        };
+        let shift = (self.buf.len() as u32).wrapping_sub(first.0);
+        (self.buf).extend_from_slice(&bytes[first.0 as usize..last.1 as usize]);
+        let moved = |it: &Span| (it.0.wrapping_add(shift), it.1.wrapping_add(shift));
+        self.spans.extend(spans.iter().map(moved));
     }
 
     /// Appends the argument at `place` again. Both spans refer to the same bytes.

@@ -98,16 +98,6 @@ choice! {
 }
 
 choice! {
-    /// Which commands of a pipeline wait for the earlier ones, if their keys are in other shards.
-    PipelineOrder {
-        /// Writes that signal other clients.
-        Default = "default",
-        /// All of them.
-        Strict = "strict",
-    }
-}
-
-choice! {
     /// How new passwords of users are kept.
     PasswordHash {
         /// Slow to try.

@@ -33,7 +33,7 @@ mod values;
 
 pub use choices::{
     AdminScope, DebugCommand, Durability, LogFormat, LogLevel, MaxmemoryPolicy, PasswordHash,
-    PipelineOrder, Profile, RedisDataFormat, TlsAuthClients, TlsAuthClientsUser,
+    Profile, RedisDataFormat, TlsAuthClients, TlsAuthClientsUser,
 };
 pub use cluster::ClusterSettings;
 pub use defrag::DefragSettings;

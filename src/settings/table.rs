@@ -3,7 +3,7 @@
 
 use super::choices::{
     AdminScope, DebugCommand, Durability, LogFormat, LogLevel, MaxmemoryPolicy, PasswordHash,
-    PipelineOrder, Profile, RedisDataFormat, TlsAuthClients, TlsAuthClientsUser,
+    Profile, RedisDataFormat, TlsAuthClients, TlsAuthClientsUser,
 };
 use super::kind::SettingKind;
 use super::per_database::{POLICY, QUOTA};
@@ -244,7 +244,7 @@ settings! {
     ReplaceAfter: "replace-after", seconds(5, 30 * 86_400), "5m", Live, Cluster, "How long a node must be down before its replicas are rebuilt on other nodes, if there is room. The value on the meta group leader applies.";
     ResetLostShardsAfter: "reset-lost-shards-after", seconds(0, 30 * 86_400), "0", Live, Cluster, "How long a Raft group must be without a quorum before it restarts empty on the other nodes, at least 8s; 0: never. While this is set, a node that cannot reach the meta group stops serving. The value on the meta group leader applies.";
     AdminScope: "admin-scope", SettingKind::Choice(AdminScope::NAMES), "cluster", Live, Cluster, "Whether CONFIG SET and CLIENT LIST, KILL, PAUSE, UNPAUSE and UNBLOCK on the plain port cover this node or the whole cluster.";
-    PipelineOrder: "pipeline-order", SettingKind::Choice(PipelineOrder::NAMES), "default", Live, Cluster, "Which commands of a pipeline wait for earlier ones in other Raft groups. default: writes that signal other clients, such as LPUSH or DEL; strict: all commands, as in Redis.";
+    PipelineOrder: "pipeline-order", SettingKind::Choice(&["default", "strict"]), "default", Live, Cluster, "Has no effect: the commands of a connection always take effect in order.";
     CloseOnUnknown: "close-on-unknown", SettingKind::Bool, "no", Live, Cluster, "Close the connection instead of returning an error when a command's outcome is unknown, as if a Redis server had crashed.";
     UnavailableWaitMs: "unavailable-wait-ms", int(0, 600_000), "2000", Live, Cluster, "Milliseconds that a command waits for a Raft group that has no leader.";
     SearchDefaultDialect: "search-default-dialect", int(1, 2), "1", Live, Cluster, "The dialect of FT.SEARCH and FT.AGGREGATE without DIALECT.";

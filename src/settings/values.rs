@@ -2,7 +2,7 @@
 
 use super::choices::{
     AdminScope, DebugCommand, Durability, LogFormat, LogLevel, MaxmemoryPolicy, PasswordHash,
-    PipelineOrder, Profile,
+    Profile,
 };
 use super::cluster::ClusterSettings;
 use super::defrag::DefragSettings;
@@ -353,7 +353,6 @@ pub struct Live {
     /// 0: never.
     pub reset_lost_shards_after_seconds: u64,
     pub admin_scope: AdminScope,
-    pub pipeline_order: PipelineOrder,
     pub close_on_unknown: bool,
     pub unavailable_wait_ms: u64,
     pub search_timeout_ms: u64,
@@ -458,7 +457,6 @@ impl Live {
             replace_after_seconds: u64(Id::ReplaceAfter),
             reset_lost_shards_after_seconds: u64(Id::ResetLostShardsAfter),
             admin_scope: AdminScope::from_position(values.number(Id::AdminScope)),
-            pipeline_order: PipelineOrder::from_position(values.number(Id::PipelineOrder)),
             close_on_unknown: values.number(Id::CloseOnUnknown) != 0,
             unavailable_wait_ms: u64(Id::UnavailableWaitMs),
             search_timeout_ms: u64(Id::SearchTimeoutMs),

@@ -162,6 +162,17 @@ impl Databases {
         Some(self.pins_and_step(&id.0)?.1)
     }
 
+    /// Overwrites one byte of such a step.
+    pub fn patch_staged_step(&mut self, id: TransactionId, at: usize, byte: u8) {
+        let record = self.shares.peek(&id.0, ANY_TIME);
+        if let Some((ValueRef::Str(StrRef::Bytes(record)), step)) = record.zip(self.staged_step(id))
+        {
+            let mut bytes = record.to_vec();
+            bytes[record.len() - step.len() + at] = byte;
+            self.put_prepared(id, PreparedRecord(bytes));
+        }
+    }
+
     fn pins_and_step(&self, id: &[u8]) -> Option<(&[u8], &[u8])> {
         match self.shares.peek(id, ANY_TIME)? {
             ValueRef::Str(StrRef::Bytes([STAGED, rest @ ..])) => {

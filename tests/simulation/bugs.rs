@@ -56,7 +56,7 @@ bugs! {
     UndecidedKeyRead,
     /// Its own clock decides whether a key has expired.
     ExpiryJudgedByFollower,
-    /// A local read does not wait for its connection's write to the same key.
+    /// A local read does not wait for its connection's earlier write.
     ReadOvertakesWrite,
     /// A leader changes a shard's clock, and goes on renewing the standing read leases.
     StandingLeaseIgnoresSlew,
@@ -159,33 +159,23 @@ bugs! {
     /// The commands without keys of a transaction run although it has aborted.
     AsidesRunAfterAbort,
 
-    // Commands that are rewritten.
-    /// A batch joins plain and compressed MSETs under the name of its first member.
-    BatchTakesFirstName,
-    /// SORT gets the table entry of its read-only form, and keeps its own name.
-    RewriteKeepsName,
-
     // Order.
-    /// A read does not wait for an earlier read of its key that is deferred or may be repeated.
-    ReadOvertakesRead,
-    /// The parts of an MGET or EXISTS run independently.
+    /// A replica does not count a finished transaction as a change of its keys.
     ReadSeesHalf,
-/// A replica answers a batched key of an MGET although a transaction has just written it.
-BatchSeesHalf,
-/// A write does not withdraw its connection's batched read of the key.
-BatchedReadOvertaken,
-    /// A push does not wait for the earlier writes of its connection.
-    SignalOvertakes,
-    /// In a single group, a local read overtakes its connection's write to another key.
-    OneGroupReordered,
-    /// Three nodes give up the order of pipelines while their group is divided.
-    DividedGroupReordered,
-    /// In a single group, a read is repeated after a later write to another key was applied.
-    OneGroupReadNotLogged,
-    /// A command does not wait for its connection's transaction on the same key.
-    TransactionOvertaken,
-    /// A write is delegated to another node while an earlier read of its key is in flight.
-    DelegateOvertakesRead,
+    /// A batched read is accepted without proof that its key had that value when its run began.
+    AgeIgnored,
+    /// A leader answers a part of a read although its keys have changed since the read began.
+    ChangeIgnored,
+    /// A command is sent while its connection has others in flight to another group.
+    LanesOvertake,
+    /// A run starts before the commands that were sent ahead of it are answered.
+    RunOvertakes,
+    /// A command passes an earlier one of its connection that waits for a lock.
+    LockedCommandOvertaken,
+    /// PUBLISH is answered before its message has reached the other nodes.
+    PublishAnsweredEarly,
+    /// Each group runs its part of a DEL by itself.
+    DeleteInParts,
 
     // Blocking commands.
     /// Blocked clients are not woken when an applied entry changes their key.
@@ -329,14 +319,11 @@ impl Bug {
         use Bug::*;
         matches!(
             self,
-            BatchTakesFirstName
-                | ReadOvertakesRead
-                | WaiterLostWithLink
+            WaiterLostWithLink
                 | SnapshotToWrongWorker
                 | RestartIgnoresRefill
                 | PauseCountsAsSilence
                 | GapNotReported
-                | RewriteKeepsName
                 | SilentNodeKeepsWaiters
                 | DurabilityChangeUnchecked
                 | ResetForgotten
@@ -367,8 +354,6 @@ impl Bug {
             GapNotReported => plan.has_subscribers,
             WaiterLostWithLink => plan.consumers > 0,
             SilentNodeKeepsWaiters => plan.consumers > 0 && plan.faults.contains(&Fault::Pause),
-            ReadOvertakesRead => plan.has_monotonic_reader,
-            RewriteKeepsName => plan.swarm_clients > 0,
             RestartIgnoresRefill | PauseCountsAsSilence => plan.is_cache(),
             ResetForgotten | ResetNotReported => plan.loses_quorums,
             DurabilityChangeUnchecked => plan.faults.contains(&Fault::DurabilityChange),

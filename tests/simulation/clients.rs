@@ -6,6 +6,7 @@ mod commands;
 mod connection;
 mod databases;
 mod expiry;
+mod histories;
 mod jobs;
 mod ledger;
 mod memcached;

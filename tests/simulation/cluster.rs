@@ -156,9 +156,6 @@ pub fn flags(plan: &Plan, machine: usize, mode: DurabilityMode, rng: &mut SimRng
     if matches!(plan.sharing, Sharing::Never | Sharing::Later) {
         flags.push(("share-groups", "no".into()));
     }
-    if plan.is_strict {
-        flags.push(("pipeline-order", "strict".to_string()));
-    }
     if plan.bug == Some(Bug::DamageAccepted) {
         flags.push(("accept-data-loss", "yes".to_string()));
     }

@@ -109,7 +109,13 @@ const MUST_HAPPEN: &[&str] = &[
     "pipelines in order",
     "reads in order",
     "jobs with data",
-    "strict reads",
+    "announced data read",
+    "whole histories in order",
+    "runs in transactions",
+    "stalled batches aborted",
+    "votes withdrawn",
+    "reads repeated at the leaders",
+    "acknowledged messages in order",
     "crossed pipelines",
     "keys rescued",
     "keys expired first",
@@ -127,8 +133,7 @@ const MUST_HAPPEN: &[&str] = &[
     "Division",
     "GroupJoin",
     "reused places",
-    "MGETs batched",
-    "batched reads withdrawn",
+    "batched reads refused",
     "keys listed by slot map",
     "flushes of a master in MULTI",
     "keys spared by a master's flush",
@@ -209,8 +214,8 @@ fn no_seed_loses_an_acknowledged_write_or_shows_a_stale_one() {
     let kind = chosen_bugs().map_or(Kind::Ordinary, |bugs| Kind::With(bugs[0]));
     if let Some(summary) = run_seeds(kind, SEEDS, "scripts/sim.sh 1") {
         let faults = Fault::DRAWN.iter().map(|fault| format!("{fault:?}"));
-        // A simulated node always has peers, and only a scenario has MSETs that are wide enough.
-        let others = [Path::UnpackedExec, Path::QueuedMset];
+        // A simulated node always has peers, and only a scenario has transactions that are wide enough.
+        let others = [Path::UnpackedExec, Path::Queued];
         let paths = Path::ALL.iter().filter(|it| !others.contains(it));
         let names = MUST_HAPPEN.iter().copied().chain(paths.map(|it| it.name()));
         for name in faults.chain(names.map(String::from)) {

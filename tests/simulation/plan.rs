@@ -212,6 +212,8 @@ pub struct Plan {
     pub watchers: usize,
     /// Clients that check the order within their pipelines.
     pub pipeliners: usize,
+    /// Clients whose whole history is checked.
+    pub historians: usize,
     /// A client checks that its pipelined reads of the pipeliners' keys never go back.
     pub has_monotonic_reader: bool,
     /// Clients that write documents and search them.
@@ -240,8 +242,6 @@ pub struct Plan {
     pub swarm_clients: usize,
     /// The settings that no workload or check depends on.
     pub settings: DrawnSettings,
-    /// `pipeline-order strict`.
-    pub is_strict: bool,
     /// A client sends increments without waiting for replies, and checks their order.
     pub has_counter: bool,
     /// Clients that wait in BLPOP.
@@ -325,7 +325,7 @@ impl Plan {
             has_large_values: rng.one_in(3),
             watchers: rng.index(2),
             pipeliners: [0, 0, 0, 2][rng.index(4)],
-            is_strict: rng.one_in(4),
+            historians: [3, 0, 0, 0][rng.index(4)],
             expiry_readers: [0, 0, 0, 3][rng.index(4)],
             splits: [0, 0, 1, 3][rng.index(4)],
             idle_us: [0, 0, 3 * SECOND][rng.index(3)],
@@ -370,7 +370,10 @@ impl Plan {
             producer_slowness: [3, 40][rng.index(2)],
         };
         plan.has_monotonic_reader = plan.pipeliners > 0;
-        if plan.has_transactions || plan.pipeliners + plan.swarm_clients > 0 || plan.splits > 0 {
+        if plan.has_transactions
+            || plan.pipeliners + plan.historians + plan.swarm_clients > 0
+            || plan.splits > 0
+        {
             plan.shards = plan.shards.max(2);
         }
         if plan.consumers > 0 && plan.producer_slowness > 3 {
@@ -524,6 +527,7 @@ impl Plan {
     fn keep_only_strings(&mut self) {
         (self.has_transactions, self.has_counter, self.has_users) = (false, false, false);
         (self.swarm_clients, self.consumers, self.pipeliners) = (0, 0, 0);
+        self.historians = 0;
         (self.searchers, self.expiry_readers) = (0, 0);
         (self.has_monotonic_reader, self.has_databases) = (false, false);
     }
@@ -582,7 +586,7 @@ impl Plan {
         }
     }
 
-    /// Every node has every key, so pipelines must keep their full order through all divisions and joins.
+    /// Every node has every key through all divisions and joins.
     pub fn regroup_three_nodes(&mut self) {
         (self.founders, self.spares, self.replicas) = (VOTERS, 0, VOTERS);
         (self.sharing, self.pipeliners) = (Sharing::FromFounding, self.pipeliners.max(4));
@@ -598,21 +602,13 @@ impl Plan {
         (self.sharing, self.pipeliners) = (Sharing::Default, self.pipeliners.max(4));
     }
 
-    /// Whether all commands of a pipeline take effect in order.
-    pub fn has_full_order(&self) -> bool {
-        let is_shared = matches!(self.sharing, Sharing::Default | Sharing::FromFounding);
-        self.is_strict
-            || self.shards == 1
-            || is_shared && self.machines() <= self.replicas && !self.changes_replicas
-    }
-
     /// One workload with many fast clients reaches states that a mix of slow ones does not.
     fn concentrate(&mut self, rng: &mut SimRng) {
         self.keep_only_strings();
         (self.clients, self.memcached_clients) = (0, 0);
         match rng.below(4) {
             0 => (self.consumers, self.consumers_never_leave) = (6, true),
-            1 => self.pipeliners = 4,
+            1 => (self.pipeliners, self.historians) = (3, 4),
             _ => self.swarm_clients = 6,
         }
         if self.consumers > 0 {
@@ -649,8 +645,9 @@ impl Plan {
                 self.consumers,
                 self.pipeliners,
                 self.swarm_clients,
+                self.historians,
                 self.expiry_readers,
-            ) = (0, 0, 0, 0);
+            ) = (0, 0, 0, 0, 0);
             (self.clients, self.think_us) = (self.clients + 4, self.think_us / 3);
         }
     }

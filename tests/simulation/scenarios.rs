@@ -33,6 +33,7 @@ mod self_healing;
 mod shared_groups;
 mod sick_nodes;
 mod split_clients;
+mod stalled_batches;
 mod support;
 mod synced_writes;
 mod transaction_messages;

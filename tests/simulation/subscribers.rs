@@ -1,5 +1,6 @@
 //! Pub/Sub. Each publisher's connection numbers its messages. A subscriber must get them in order
-//! and without a gap, from the confirmation of its subscription for as long as it stays connected.
+//! and without a gap, from the confirmation of its subscription for as long as it stays connected. Until the first fault,
+//! it must also get a message before any that was published after the reply to it.
 //!
 //! Each subscription has its own channel. On a shared one, it could get a message that was sent for
 //! an earlier subscriber, before the publisher's node has learned of the new one.
@@ -35,6 +36,10 @@ struct Connection {
     due: BTreeMap<String, u64>,
     /// A publisher's unanswered messages, each with its channel if that subscription was confirmed.
     unanswered: VecDeque<(u64, Option<u64>)>,
+    /// The publisher and number of the last acknowledged message to the confirmed subscription.
+    acknowledged: Option<(String, u64)>,
+    /// What that was when each message was published.
+    predecessors: BTreeMap<String, (String, u64)>,
 }
 
 impl Subscribers {
@@ -61,6 +66,8 @@ impl Subscribers {
                 received: BTreeMap::new(),
                 due: BTreeMap::new(),
                 unanswered: VecDeque::new(),
+                acknowledged: None,
+                predecessors: BTreeMap::new(),
             }
         });
         let (message, mut bytes) = (
@@ -85,6 +92,14 @@ impl Subscribers {
         if !bytes.is_empty() {
             context.write(connection.socket, bytes);
         }
+        for it in self
+            .connections
+            .iter_mut()
+            .flatten()
+            .filter(|_| client >= SUBSCRIPTIONS.len())
+        {
+            (it.predecessors).extend(it.acknowledged.take().map(|last| (message.clone(), last)));
+        }
         let pause_us = context.rng.below(context.plan.think_us) + 1;
         context
             .agenda
@@ -98,14 +113,17 @@ impl Subscribers {
             return;
         };
         connection.input.extend(bytes);
+        let is_calm = context.now() < context.plan.first_fault_at;
         while let Some(reply) = Reply::take_from(&mut connection.input) {
             match reply {
                 Reply::Error(_) => return context.close(connection.socket),
-                Reply::Int(_) => context.check(self.note_published(&mut connection)),
+                Reply::Int(_) => context.check(self.note_published(&mut connection, is_calm)),
                 Reply::Array(parts) => {
                     connection.is_confirmed = true;
                     if let Some(Reply::Text(message)) = parts.last() {
                         context.count("messages in order", 1);
+                        let is_checked = connection.predecessors.contains_key(message);
+                        context.count("acknowledged messages in order", is_checked.into());
                         context.check(connection.record(message));
                     }
                 }
@@ -115,7 +133,7 @@ impl Subscribers {
         self.connections[client] = Some(connection);
     }
 
-    fn note_published(&mut self, publisher: &mut Connection) -> Result<(), String> {
+    fn note_published(&mut self, publisher: &mut Connection, is_calm: bool) -> Result<(), String> {
         let (number, channel) = publisher
             .unanswered
             .pop_front()
@@ -125,6 +143,7 @@ impl Subscribers {
             return Ok(());
         };
         let publisher = publisher.number.to_string();
+        subscriber.acknowledged = is_calm.then(|| (publisher.clone(), number));
         subscriber.due.entry(publisher.clone()).or_insert(number);
         subscriber.check_start(&publisher)
     }
@@ -136,6 +155,13 @@ impl Connection {
             .split_once(' ')
             .and_then(|it| Some((it.0, it.1.parse().ok()?)));
         let (publisher, number) = parsed.ok_or(format!("nobody has published {message:?}"))?;
+        if let Some((other, earlier)) = self.predecessors.remove(message) {
+            if self.received.get(&other).is_none_or(|it| it.1 < earlier) {
+                return Err(format!(
+                    "a subscriber gets {message:?} before message {earlier} of publisher {other}, which was acknowledged earlier"
+                ));
+            }
+        }
         let first = self.received.get(publisher).map_or(number, |it| it.0);
         match self.received.insert(publisher.into(), (first, number)) {
             Some((_, last)) if last + 1 != number => Err(format!(

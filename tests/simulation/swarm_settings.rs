@@ -49,11 +49,12 @@ const NOT_DRAWN: &[(&str, &str)] = &[
     (
         "`Plan` draws it, because workloads, faults or checks depend on it",
         "dir shards databases durability workers threads wal-segment-bytes wal-max-bytes \
-         snapshot-slice-us database-maxmemory database-maxmemory-policy pipeline-order \
+         snapshot-slice-us database-maxmemory database-maxmemory-policy \
          accept-data-loss threads-min profile replace-after reset-lost-shards-after maxmemory-policy \
          join bootstrap-expect sentinel-port http-port replicas zone auto-split share-groups \
          cluster-databases enable-debug-command",
     ),
+    ("it has no effect", "pipeline-order"),
     (
         "it names an address or a secret, of which each node has one",
         "port bind memcached-port http-bind cluster-port peer-port peer-bind announce-host \

@@ -71,10 +71,6 @@ class Probe:
         # The fastest, because a PING that a busy machine delayed would make every command look cheaper.
         self.rtt_seconds = min(pings)
 
-    def set_order(self, order: str) -> bool:
-        """Returns False if the program has no such setting."""
-        return bool(groups.configure(self.group, "pipeline-order", order))
-
     def set_read_leases(self, enabled: bool) -> None:
         """Does nothing if the program has no such setting: its leaders then answer all reads."""
         if groups.configure(self.group, READ_LEASES, "yes" if enabled else "no"):
@@ -153,9 +149,10 @@ class Probe:
     def scripts(self) -> float:
         return self._many(self._script)
 
-    def mixed(self, variant: int, multi_key: int) -> float:
+    def mixed(self, variant: int, multi_key: int, messages_last: int = False) -> float:
         draw = random.Random(f"{self.seed}/{variant}")
-        return self.timed(Mix(self.keys, draw).pipeline(MIXED_LENGTH, bool(multi_key)))
+        pipeline = Mix(self.keys, draw).pipeline(MIXED_LENGTH, bool(multi_key))
+        return self.timed(sorted(pipeline, key=lambda step: messages_last and step[0][0] == "PUBLISH"))
 
     def _transaction(self, nodes: Sequence[int]) -> Pipeline:
         return multi(*((["INCR", self.keys.led_by(node)], 1) for node in nodes))
@@ -207,40 +204,33 @@ PIPELINES = [
     Row(f"{PIPELINE_LENGTH} independent MULTIs of two keys", Probe.transactions, [()], 5, 15),
     Row(f"{PIPELINE_LENGTH} independent EVALs of two keys", Probe.scripts, [()], 5, 15),
     Row(f"{MIXED_LENGTH} random single-key commands, worst of 3 mixes", Probe.mixed, [(variant, False) for variant in range(3)], 5, 20, max),
-    Row("the same with MGET, MSET, MULTI and EVAL among them", Probe.mixed, [(variant, True) for variant in range(3)], 5, 25, max),
+    Row("the same with MGET, MSET, MULTI and EVAL among them", Probe.mixed, [(variant, True) for variant in range(3)], 5, 32, max),
+    # Each PUBLISH divides the pipelines above, because later writes must wait for it.
+    Row("the same with all calls of PUBLISH at the end", Probe.mixed, [(variant, True, True) for variant in range(3)], 5, 8, max),
 ]
 
 
-def print_round_trips(probe: Probe, title: str, rows: list[Row], options: argparse.Namespace, with_strict: bool = False) -> int:
-    """Returns the number of rows above their limit. The strict order has none."""
-    print_head(title, f"round trips of {probe.rtt_seconds * 1000:.1f} ms", *["with `pipeline-order strict`"] * with_strict, "limit", "")
+def print_round_trips(probe: Probe, title: str, rows: list[Row], options: argparse.Namespace) -> int:
+    """Returns the number of rows above their limit."""
+    print_head(title, f"round trips of {probe.rtt_seconds * 1000:.1f} ms", "limit", "")
     missed = 0
     for row in rows:
         if row.without_leases:
             probe.set_read_leases(False)
-        figures = [probe.round_trips(row, options.samples)]
+        figure = probe.round_trips(row, options.samples)
         if row.without_leases:
             probe.set_read_leases(True)
-        if with_strict:
-            probe.set_order("strict")
-            figures.append(probe.round_trips(row, 1))
-            probe.set_order("default")
         limit = row.short_limit if options.short else row.target
-        missed += limit is not None and figures[0] > limit
-        print_row(row.title, *(f"{figure:.2f}" for figure in figures), *(("", "") if limit is None else (f"{limit:g}", verdict(figures[0] <= limit))))
+        missed += limit is not None and figure > limit
+        print_row(row.title, f"{figure:.2f}", *(("", "") if limit is None else (f"{limit:g}", verdict(figure <= limit))))
     return missed
 
 
-def check_replies(probe: Probe, has_strict: bool) -> None:
+def check_replies(probe: Probe) -> None:
     """Runs every row once, for its replies alone."""
     probe.set_rtt(HOT_KEY_RTT_SECONDS)
     for row in COMMANDS + PIPELINES:
         probe.round_trips(row, 1)
-    if has_strict:
-        probe.set_order("strict")
-        for row in PIPELINES:
-            probe.round_trips(row, 1)
-        probe.set_order("default")
 
 
 def print_reads(probe: Probe, options: argparse.Namespace) -> int:
@@ -282,17 +272,14 @@ def measure(directory: str, options: argparse.Namespace) -> int:
         # The rows cover every placement of their keys' leaders, and most send all writes to one node.
         groups.configure(group, "leaders-follow-writes", "no")
         probe = Probe(group, relay, relayed_port, options.seed)
-        has_strict = probe.set_order("default")
-        if not has_strict:
-            print("round_trips: this program refuses the setting pipeline-order, so the strict order is skipped")
         missed = 0
         if options.short:
-            check_replies(probe, has_strict)
+            check_replies(probe)
         probe.set_rtt(options.rtt_ms / 1000)
         for part, title, rows in (("commands", "command", COMMANDS), ("pipelines", "pipeline", PIPELINES)):
             if part in options.parts:
                 timed = [row for row in rows if row.short_limit or not options.short]
-                missed += print_round_trips(probe, title, timed, options, has_strict and rows is PIPELINES and not options.short)
+                missed += print_round_trips(probe, title, timed, options)
         if "reads" in options.parts:
             missed += print_reads(probe, options)
         if "hot" in options.parts:

@@ -102,7 +102,6 @@ ROWS = [
     Row("batched_read", "16 GETs", gets, 32),
     Row("batched_read", "MGET of ten keys", lambda draw: [["MGET", *keys(draw, 10)]], 21),
     Row("anchored_read", "14 GETs and 2 SETs", mix, 30),
-    Row("merged_read", "16 MGETs of ten keys", mgets, 16 * 21),
     Row("noop_write", "LPOP of an empty list, at the leader", lambda draw: [["LPOP", *keys(draw, 1, "none")]], 1, nodes=3, is_at_leader=True),
     Row("unpacked_exec", "16 MULTIs with two SETs", multis, 16 * 6, nodes=1),
     Row("confined_script", "a script with an undeclared key of the same hash tag", tagged_script, 1),
@@ -111,7 +110,7 @@ ROWS = [
     Row("optimistic", "a script that writes two keys", lambda draw: script(INCR_ALL, keys(draw, 2, "count")), 1, DIVIDED, 3),
     Row("released_readers", "a script that reads ten keys and writes one", lambda draw: script(INCR_FIRST, keys(draw, 1, "count") + keys(draw, 10)), 1),
     Row("delegated", "MULTI with a key that all share", lambda draw: multi(["SET", *keys(draw, 1), VALUE], ["INCR", "hot"]), 6),
-    Row("queued_mset", "MSET of 100 keys", lambda draw: [["MSET", *(it for key in keys(draw, 100) for it in (key, VALUE))]], 1),
+    Row("queued", "MSET of 100 keys", lambda draw: [["MSET", *(it for key in keys(draw, 100) for it in (key, VALUE))]], 1),
 ]
 
 

@@ -55,7 +55,6 @@ Command = Sequence[str | bytes | int]
 class Application:
     def __init__(self, nodes: list[Server]) -> None:
         self.works = (self.publish, self.read, self.pop_job, self.fill, self.search, self.lock, self.set_flags, self.read_flags, self.count)
-        self.is_fully_replicated = True
         self.counted = 0
         self.nodes = nodes
         self.in_use: dict[int, Server] = {}
@@ -139,7 +138,7 @@ class Application:
     def read_flags(self, client: Client, _draw: random.Random) -> None:
         for _ in range(10):
             are_missing = [flag is None for flag in self.ask(client, ("MGET", *FLAGS))]
-            if self.is_fully_replicated and are_missing != sorted(are_missing):
+            if are_missing != sorted(are_missing):
                 raise Failed(f"a pipeline was reordered, or a DEL was not atomic: {are_missing}")
 
     def count(self, client: Client, _draw: random.Random) -> None:
@@ -224,7 +223,6 @@ def operate(cluster: Cluster, application: Application, added: Sequence[Server],
             node.stop()
             node.start()
             settle(nodes)
-    application.is_fully_replicated = False
     with observed(nodes[-1], application, directory):
         for node in added:
             cluster.members.append(node)

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::client::{segment, HttpAnswer};
 use super::failure::{CommandFailure, Completion};
-use super::status::BETWEEN_GROUPS;
 use super::table::{Align, Paint, TextTable};
 use super::terminal::Terminal;
 use super::text::{bytes, clean, count, counted, digits_to_tell_apart, duration, short};
@@ -61,7 +60,9 @@ fn print(
     answer: &HttpAnswer<PlanView>,
 ) -> Result<Completion, CommandFailure> {
     session.print(terminal, answer, |paint| {
-        splits_line(&answer.value) + &render(&answer.value, paint) + &guarantees_line(&answer.value)
+        splits_line(&answer.value)
+            + &render(&answer.value, paint)
+            + &replication_line(&answer.value)
     })?;
     if let Some(warning) = &answer.value.warning {
         terminal.note(&format!("Afterwards, {}", clean(warning)))?;
@@ -110,9 +111,9 @@ fn pace(plan: &PlanView) -> String {
     }
 }
 
-fn guarantees_line(plan: &PlanView) -> String {
+fn replication_line(plan: &PlanView) -> String {
     match plan.ends_full_replication {
-        true => format!("Nodes would no longer hold all keys. {BETWEEN_GROUPS}\n"),
+        true => "Nodes would no longer hold all keys.\n".into(),
         false => String::new(),
     }
 }

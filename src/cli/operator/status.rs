@@ -74,17 +74,11 @@ fn has_problems(cluster: &ClusterView) -> bool {
     !cluster.problems.is_empty() || cluster.shards_without_leader > 0 || cluster.shards_short > 0
 }
 
-/// What an application can notice once there are more nodes than replicas.
-pub(super) const BETWEEN_GROUPS: &str = "Between groups, a pipeline is ordered only as `pipeline-order` says, and DEL is atomic only in MULTI.";
-
-/// Explains why leaders may look unbalanced, and what that means for clients. `None` unless shards share groups on several nodes.
+/// Explains why leaders may look unbalanced. `None` unless shards share groups on several nodes.
 fn groups_line(cluster: &ClusterView) -> Option<String> {
     let is_shared = cluster.nodes.len() > 1 && (1..cluster.shards).contains(&cluster.groups);
     is_shared.then(|| match cluster.groups {
         1 => "The shards share one Raft group, so one node leads them all.\n".into(),
-        groups if !cluster.fully_replicated => format!(
-            "The shards share {groups} Raft groups, each with one leader.\n{BETWEEN_GROUPS}\n"
-        ),
         groups => format!("The shards share {groups} Raft groups, each with one leader.\n"),
     })
 }
@@ -507,7 +501,6 @@ mod tests {
         let line = |groups| {
             groups_line(&ClusterView {
                 groups,
-                fully_replicated: groups < 5,
                 shards: 64,
                 nodes: vec![Default::default(); 3],
                 ..ClusterView::default()
@@ -515,8 +508,6 @@ mod tests {
         };
         assert!(line(1).unwrap().contains("one node leads them all"));
         assert!(line(5).unwrap().contains("share 5 Raft groups"));
-        assert!(line(5).unwrap().contains("DEL is atomic only in MULTI"));
-        assert!(!line(2).unwrap().contains("DEL"));
         assert_eq!(line(64), None);
     }
 

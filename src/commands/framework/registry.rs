@@ -56,8 +56,6 @@ pub struct Registered {
     pub is_gated: bool,
     /// See [`patterns`](super::patterns).
     pub patterns_from: Option<usize>,
-    /// Whether other clients commonly take it as a sign that earlier writes are done; see [`SIGNALS`].
-    pub signals: bool,
     /// Whether it is refused when memory is full.
     pub takes_memory: bool,
     /// Whether it may [add data](super::growth) to another database than the selected one.
@@ -78,35 +76,7 @@ pub struct Registered {
 }
 
 /// Internal commands that wrap another one, which the group's leader runs instead.
-const UNWRAPPED_BY_LEADER: [&str; 3] = ["RF.AFTER", "RF.DELEGATE", "RF.XAFTER"];
-
-/// Writes that hand work to other clients or release a lock. In a pipeline they wait for the
-/// earlier writes of their connection, as do scripts that may write.
-const SIGNALS: &[&str] = &[
-    "BLMOVE",
-    "BRPOPLPUSH",
-    "DEL",
-    "DELEX",
-    "DELIFEQ",
-    "GETDEL",
-    "LINSERT",
-    "LMOVE",
-    "LMOVEM",
-    "LPUSH",
-    "LPUSHX",
-    "PUBLISH",
-    "RPOPLPUSH",
-    "RPUSH",
-    "RPUSHX",
-    "SADD",
-    "SMOVE",
-    "SPUBLISH",
-    "UNLINK",
-    "XADD",
-    "XNACK",
-    "ZADD",
-    "ZINCRBY",
-];
+const UNWRAPPED_BY_LEADER: [&str; 2] = ["RF.AFTER", "RF.DELEGATE"];
 
 /// All commands, ordered by table.
 pub struct Registry {
@@ -296,8 +266,6 @@ impl Registry {
             is_new,
             is_gated: is_new || command.flags.has(Flags::DEBUG) || patterns_from.is_some(),
             patterns_from,
-            signals: SIGNALS.contains(&command.name)
-                || command.is_scripting() && command.is_write(),
             takes_memory: command.flags.has(Flags::DENYOOM),
             may_grow_elsewhere: matches!(command.name, "COPY" | "MOVE")
                 || command.keys_within.is_some() && command.flags.has(Flags::DENYOOM),

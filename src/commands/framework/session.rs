@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ringfort_cluster::{GroupId, MapVersion};
 use ringfort_protocol::{OwnedArgs, Proto};
 use ringfort_settings::{AdminScope, Settings};
 
@@ -96,6 +97,8 @@ pub struct Session {
     pub replconf: Option<Box<ReplconfOptions>>,
     /// The groups that it may have written to since it was opened: bit `s % 64` stands for group `s`. For WAIT.
     pub wrote: u64,
+    /// The group to which all its commands in flight have gone, if that is known, by a map of this version.
+    pub lane: Option<(MapVersion, GroupId)>,
     /// Id of the last command, `usize::MAX` before the first.
     pub last_command: usize,
     /// Set when a command may have changed the session. The connection clears the flag.
@@ -261,6 +264,7 @@ impl Session {
             tracking: None,
             replconf: None,
             wrote: 0,
+            lane: None,
             last_command: usize::MAX,
             is_changed: false,
         }

@@ -141,6 +141,7 @@ impl Session {
             runs_again: _,
             replconf: _,
             wrote: _,
+            lane: _,
             last_command: _,
             is_changed: _,
         } = self;

@@ -29,6 +29,8 @@ pub const ONCE: &str = "RF.ONCE";
 pub const SESSION: &str = "RF.SESSION";
 pub const READ: &str = "RF.READ";
 pub const ANCHOR: &str = "RF.ANCHOR";
+/// `RF.AFTER index command ...`: a part of a read of several groups.
+pub const AFTER: &str = "RF.AFTER";
 
 /// The length of the argument of RF.ONCE.
 pub const RUN_BYTES: usize = 19;

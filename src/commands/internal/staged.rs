@@ -5,13 +5,16 @@
 //! A transaction that runs forwarded writes must record their replies when it commits. One group therefore stages it
 //! *tentatively*, and votes only with RF.SEAL, which carries the replies.
 
+use std::collections::HashSet;
+
 use crate::steps::{
-    id_of, StageHead, StepKind, ABORTED, CHANGED, COMMITTED, FORGOTTEN, SETTLED, STAGED, WATCHED,
+    id_of, Query, StageHead, StepKind, ABORTED, CHANGED, COMMITTED, FORGOTTEN, SETTLED, STAGED,
+    WATCHED,
 };
 use crate::transactions::items::for_each_key_from;
-use ringfort_cluster::Old;
+use ringfort_cluster::{slot_of, Old, SLOTS};
 use ringfort_protocol::{Args, Proto, Reply};
-use ringfort_store::{Databases, Timestamp, TransactionId, TxnRecord};
+use ringfort_store::{canonical_int, Databases, Deadline, Timestamp, TransactionId, TxnRecord};
 use smallvec::SmallVec;
 
 use super::sessions::{Receipts, SESSIONS_SINCE};
@@ -56,10 +59,18 @@ pub static COMMANDS: &[Command] = &[
 /// The last participant of a tentative RF.STAGE. It stands for the RF.SEAL.
 pub const TENTATIVE: u32 = 0xFFFF;
 
+/// From this semantics version on, a plain SET pins no key, each staged command gives its keys a version of its own, and a vote can be withdrawn.
+pub const RUNS_SINCE: u16 = 12;
+
 /// The index of the first item of an RF.STAGE.
 const ITEMS_AT: usize = 3;
-/// In a record, the time and the seed precede the items.
+/// In a record, a *stamp* precedes the items: the time (u64), a byte that is 1 while the vote can be withdrawn, and the seed (u64).
+/// Before [`RUNS_SINCE`] it lacks that byte.
 const RECORD_ITEMS_AT: usize = ITEMS_AT + 1;
+const REVOCABLE_AT: usize = size_of::<u64>();
+
+/// The commands whose keys are fetched into the cache together.
+const PREFETCHED: usize = 16;
 
 /// See [`StageHead::ran_at`].
 const RUN_AGE_MS_MAX: u64 = 1_000;
@@ -68,6 +79,22 @@ const RUN_AHEAD_MS_MAX: u64 = 20;
 /// The keys that the `step` of a [`TxnRecord::Staged`] reads or writes.
 pub fn for_each_key_of_record(step: &[u8], visit: impl FnMut(&[u8])) {
     for_each_key_from(&PreparedStep::new(step).args(), RECORD_ITEMS_AT, visit);
+}
+
+/// Those that it may write.
+pub fn for_each_written_key_of_record(step: &[u8], mut visit: impl FnMut(&[u8])) {
+    let step = PreparedStep::new(step);
+    let items = Items::starting_at(step.args(), RECORD_ITEMS_AT).filter_map(Item::command);
+    for (_, command, args) in items.filter(|it| it.1.is_write) {
+        for_each_own_key(command, &args, &mut visit);
+    }
+}
+
+/// The commands of an RF.STAGE, each with its database.
+pub fn commands_of<'a>(
+    stage: &Args<'a>,
+) -> impl Iterator<Item = (u16, &'static Registered, Args<'a>)> {
+    Items::starting_at(*stage, ITEMS_AT).filter_map(Item::command)
 }
 
 fn stage(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
@@ -99,9 +126,23 @@ fn stage(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRe
         databases.put_txn_record(id, &TxnRecord::Committed { others: Vec::new() });
         reply.raw(COMMITTED);
     } else {
-        let pins = written_keys(items().filter(|it| !overwrites(*it)), databases.count());
-        let stamp = [call.now.0, call.seed].map(u64::to_le_bytes);
-        let words = std::iter::once(stamp.as_flattened()).chain(call.args.from(ITEMS_AT));
+        let needs_pins = |item: &Item| {
+            item.command()
+                .filter(|it| it.1.is_write)
+                .is_some_and(|(_, command, args)| match call.semantics >= RUNS_SINCE {
+                    true => !overwrites(command, &args),
+                    false => command.known_as() != "mset",
+                })
+        };
+        let pins = keys_of_writes(items().filter(needs_pins), databases.count(), |_| true);
+        let revocable = &[1][..usize::from(call.semantics >= RUNS_SINCE)];
+        let stamp = [
+            &call.now.0.to_le_bytes(),
+            revocable,
+            &call.seed.to_le_bytes(),
+        ]
+        .concat();
+        let words = std::iter::once(&stamp[..]).chain(call.args.from(ITEMS_AT));
         databases.put_staged(id, &head.participants, &pins, |out| {
             out.reserve(words_bytes(words.clone()));
             put_words(words, out);
@@ -119,20 +160,27 @@ fn is_recent(ran_at: Timestamp, now: Timestamp) -> bool {
     ran_at == Timestamp(0) || range.contains(&ran_at.0)
 }
 
-/// Whether an item has the same effect and reply whatever its keys hold, and so needs no pins.
-fn overwrites(item: Item) -> bool {
-    (item.command()).is_some_and(|(_, command, _)| command.known_as() == "mset")
+/// Whether a command replaces its keys and answers `OK`, whatever they hold.
+#[inline]
+fn overwrites(command: &Registered, args: &Args) -> bool {
+    let is_ttl =
+        |at| canonical_int(args.at(at)).is_some_and(|it| (1..=i64::from(u32::MAX)).contains(&it));
+    let is_unit = |at| {
+        [b"EX", b"PX"]
+            .iter()
+            .any(|it| args.at(at).eq_ignore_ascii_case(*it))
+    };
+    // memcached's commands stand for SET too.
+    match (command.command.name, args.len()) {
+        ("SET" | "RF.LZSET", 3) => true,
+        ("SET" | "RF.LZSET", 5) => is_unit(3) && is_ttl(4),
+        ("SETEX" | "PSETEX" | "RF.LZSETEX" | "RF.LZPSETEX", _) => is_ttl(2),
+        ("MSET" | "RF.LZMSET", count) => count % 2 == 1,
+        _ => false,
+    }
 }
 
-/// The keys of the writes among `items`, each with a database in which it may be written.
-fn written_keys<'a>(
-    items: impl Iterator<Item = Item<'a>>,
-    databases: usize,
-) -> SmallVec<[(u16, &'a [u8]); 8]> {
-    keys_of_writes(items, databases, |_| true)
-}
-
-/// Like [`written_keys`], for the keys whose flags are wanted.
+/// The keys of the writes among `items` whose flags are wanted, each with a database in which it may be written.
 fn keys_of_writes<'a>(
     items: impl Iterator<Item = Item<'a>>,
     databases: usize,
@@ -157,12 +205,18 @@ fn keys_of_writes<'a>(
 /// Runs the writes among `items`. They were counted when their replies were computed.
 fn apply(databases: &mut Databases, stamp: &Call, items: Items) {
     let (_uncounted, mut unread) = (tally::uncounted(), Vec::new());
-    for ((database, command, args), number) in items.filter_map(Item::command).zip(1..) {
+    let all = items.filter_map(Item::command).zip(1..);
+    let writes = Vec::from_iter(all.filter(|it| it.0 .1.is_write));
+    for (at, &((database, command, args), number)) in writes.iter().enumerate() {
+        if at % PREFETCHED == 0 {
+            prefetch(databases, writes[at..].iter().map(|it| it.0));
+        }
         let call = Call {
             proto: Proto::Resp2,
             ..packed::call_within(stamp, number, database, args)
         };
         unread.clear();
+        use_version_of(databases, &call);
         let reply = &mut Reply::unread(&mut unread, call.proto);
         // An error was the command's reply, and does not affect the others.
         let _ = match command.command.run {
@@ -171,9 +225,29 @@ fn apply(databases: &mut Databases, stamp: &Call, items: Items) {
                 let keyspace = databases.keyspace_mut(database);
                 keyspace.without_events(|keyspace| run(keyspace, &call, reply))
             }
-            _ if command.is_write => run_on(databases, command, &call, reply),
-            _ => Ok(()),
+            _ => run_on(databases, command, &call, reply),
         };
+    }
+}
+
+/// Prefetches the first keys of the next [`PREFETCHED`] commands, if they are in one database.
+fn prefetch<'a>(
+    databases: &Databases,
+    commands: impl Iterator<Item = (u16, &'static Registered, Args<'a>)>,
+) {
+    let mut commands = commands.take(PREFETCHED).peekable();
+    if let Some(&(database, ..)) = commands.peek() {
+        let keys = commands.filter_map(|(_, command, args)| args.get(command.first_key?));
+        let keyspace = databases.keyspace(database);
+        let hashes = SmallVec::<[u64; PREFETCHED]>::from_iter(keys.map(|it| keyspace.hash(it)));
+        keyspace.prefetch_all(hashes.iter().copied());
+    }
+}
+
+/// A CAS token in a reply must be the version that its command later stores, and no other command's.
+fn use_version_of(databases: &mut Databases, call: &Call) {
+    if call.semantics >= RUNS_SINCE {
+        databases.use_version((call.seed as u32).max(1));
     }
 }
 
@@ -204,13 +278,20 @@ pub(super) fn commit(databases: &mut Databases, call: &Call, step: &[u8]) {
 
 fn resolve(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
     let id = id_of(&call.args).ok_or(CommandError::new("ERR invalid transaction id"))?;
-    match databases.txn_record(id) {
-        Some(record) if is_tentative(&record) => {
+    let (query, record) = (Query::parse(call.arg(2)), databases.txn_record(id));
+    let is_revocable = record.as_ref().is_some_and(is_revocable);
+    match record {
+        Some(record) if is_tentative(&record) || is_revocable && query == Query::Withdraw => {
             databases.remove_txn_record(id);
             databases.settle(id);
             reply.raw(ABORTED);
         }
-        Some(TxnRecord::Staged { .. }) => reply.raw(STAGED),
+        Some(TxnRecord::Staged { .. }) => {
+            if is_revocable && query != Query::Peek {
+                databases.patch_staged_step(id, WORD_LENGTH_BYTES + REVOCABLE_AT, 0);
+            }
+            reply.raw(STAGED)
+        }
         Some(TxnRecord::Committed { .. }) => reply.raw(COMMITTED),
         _ => {
             // Its RF.STAGE may still be on its way, with the old fence.
@@ -223,6 +304,15 @@ fn resolve(databases: &mut Databases, call: &Call, reply: &mut Reply) -> Command
         }
     }
     Ok(())
+}
+
+fn is_revocable(record: &TxnRecord) -> bool {
+    let TxnRecord::Staged { step, .. } = record else {
+        return false;
+    };
+    let step = PreparedStep::new(step);
+    let stamp = step.args().get(ITEMS_AT).unwrap_or_default();
+    matches!(stamp.get(REVOCABLE_AT..), Some([1, seed @ ..]) if seed.len() == size_of::<u64>())
 }
 
 /// Deletes the keys that the commands of a stage or prepare record would change.
@@ -304,27 +394,119 @@ pub fn write_replies(databases: &mut Databases, call: &Call, reply: &mut Reply) 
     let step = PreparedStep::new(&step);
     let items = Items::starting_at(step.args(), RECORD_ITEMS_AT);
     let call = call_of(step.args(), call);
-    let written = written_keys(items.clone(), databases.count());
-    let mut copies = databases.copies(written.iter().copied(), call.now);
-    let mut is_written = written.clone();
-    is_written.sort_unstable();
+    let commands = Vec::from_iter(items.clone().filter_map(Item::command));
+    let (mut trial, mut at) = (Trial::new(databases, &commands), 0);
     // No size limit applies here, so no command fails with `TooLong`.
     let _ = packed::run_all(&call, items, reply, |command, call, reply| {
-        let mut keys = SmallVec::<[(u16, &[u8]); 4]>::new();
-        for_each_key(command.command, &call.args, |at, _| {
-            keys.push((call.database, call.arg(at)));
-        });
-        let (copied, others): (Vec<_>, Vec<_>) =
-            (keys.into_iter()).partition(|key| is_written.binary_search(key).is_ok());
-        if !command.is_write && copied.is_empty() {
+        if at % PREFETCHED == 0 {
+            prefetch(databases, commands[at..].iter().copied());
+        }
+        at += 1;
+        trial.run(databases, command, call, reply)
+    });
+    databases.count_lookups_of(&mut trial.copies);
+}
+
+/// Runs commands without changing their group. A key is copied when a write first needs its value.
+struct Trial {
+    copies: Databases,
+    /// The keys that commands other than [overwrites] name.
+    examined: KeyFilter,
+    /// The keys whose state is in `copies`, by database.
+    copied: HashSet<(u16, Box<[u8]>)>,
+    maybe_copied: KeyFilter,
+}
+
+/// A set that may report keys which it does not have.
+struct KeyFilter([u64; SLOTS as usize / 64]);
+
+impl Default for KeyFilter {
+    fn default() -> Self {
+        Self([0; SLOTS as usize / 64])
+    }
+}
+
+impl KeyFilter {
+    fn add(&mut self, key: &[u8]) {
+        let slot = usize::from(slot_of(key).0);
+        self.0[slot / 64] |= 1 << (slot % 64);
+    }
+
+    fn may_have(&self, key: &[u8]) -> bool {
+        let slot = usize::from(slot_of(key).0);
+        self.0[slot / 64] >> (slot % 64) & 1 == 1
+    }
+}
+
+#[inline]
+fn for_each_own_key<'a>(command: &Registered, args: &Args<'a>, mut visit: impl FnMut(&'a [u8])) {
+    match command.single_key {
+        Some(at) => visit(args.at(at)),
+        None => _ = for_each_key(command.command, args, |at, _| visit(args.at(at))),
+    }
+}
+
+impl Trial {
+    fn new(databases: &Databases, commands: &[(u16, &Registered, Args)]) -> Self {
+        let (mut examined, mut numbers) = (KeyFilter::default(), SmallVec::<[u16; 2]>::new());
+        for &(database, command, args) in commands {
+            if matches!(command.command.run, Run::Databases(_)) {
+                numbers = (0..databases.count() as u16).collect();
+            } else if !numbers.contains(&database) {
+                numbers.push(database);
+            }
+            if !overwrites(command, &args) {
+                for_each_own_key(command, &args, |key| examined.add(key));
+            }
+        }
+        Self {
+            copies: databases.copies(numbers.into_iter()),
+            examined,
+            copied: HashSet::new(),
+            maybe_copied: KeyFilter::default(),
+        }
+    }
+
+    fn run(
+        &mut self,
+        databases: &mut Databases,
+        command: &Registered,
+        call: &Call,
+        reply: &mut Reply,
+    ) -> CommandResult {
+        let mut keys = SmallVec::<[&[u8]; 4]>::new();
+        for_each_own_key(command, &call.args, |key| keys.push(key));
+        let overwrites = overwrites(command, &call.args);
+        if overwrites && !keys.iter().any(|it| self.examined.may_have(it)) {
+            reply.ok();
+            return Ok(());
+        }
+        let is_copied = |key: &&[u8]| {
+            self.maybe_copied.may_have(key) && self.copied.contains(&(call.database, (*key).into()))
+        };
+        if !command.is_write && !keys.iter().any(is_copied) {
             return run_or_hold(databases, command, call, reply);
         }
-        for (database, key) in others {
-            databases.copy_into(&mut copies, database, key, call.now);
+        let numbers = match command.command.run {
+            Run::Databases(_) => 0..=databases.count() as u16 - 1,
+            _ => call.database..=call.database,
+        };
+        let only_deletes = matches!(command.command.name, "DEL" | "UNLINK");
+        for (database, key) in numbers.flat_map(|it| keys.iter().map(move |key| (it, *key))) {
+            let keyspace = databases.keyspace(database);
+            self.maybe_copied.add(key);
+            if !self.copied.insert((database, key.into())) || overwrites {
+                continue;
+            } else if !only_deletes {
+                databases.copy_into(&mut self.copies, database, key, call.now);
+            } else if keyspace.contains(key, call.now) {
+                let copies = self.copies.keyspace_mut(database);
+                copies.set_int(key, 0, Deadline::None, call.now);
+            }
         }
-        run_or_hold(&mut copies, command, call, reply)
-    });
-    databases.count_lookups_of(&mut copies);
+        use_version_of(&mut self.copies, call);
+        run_or_hold(&mut self.copies, command, call, reply)
+    }
 }
 
 /// Whether a command can be part of an RF.STAGE. A script would have to run twice.
@@ -350,6 +532,8 @@ mod tests {
             fence,
             ran_at: Timestamp(0),
             is_locked: false,
+            is_run: false,
+            follows_push: false,
             wants_replies: true,
             participants: participants.into(),
         };
@@ -360,7 +544,7 @@ mod tests {
     }
 
     fn replies(group: &mut TestGroup) -> String {
-        let (args, mut out) = (resolve_args(ID, true), Vec::new());
+        let (args, mut out) = (resolve_args(ID, Query::Replies), Vec::new());
         let call = Call {
             args: args.as_args(),
             now: group.now,
@@ -394,10 +578,13 @@ mod tests {
         group.raw(&Ending::Void.args(ID).as_args());
         let values = group.run("MGET written source read copy");
         assert_eq!(values, "*4 $-1 $1 2 $1 3 $-1");
-        let vote = group.raw(&resolve_args(ID, false).as_args());
+        let vote = group.raw(&resolve_args(ID, Query::Vote).as_args());
         assert_eq!(vote, format!("-{FORGOTTEN}\r\n").as_bytes());
         let later = TransactionId::new(1, ID.epoch() + 1);
-        assert_eq!(group.raw(&resolve_args(later, false).as_args()), ABORTED);
+        assert_eq!(
+            group.raw(&resolve_args(later, Query::Vote).as_args()),
+            ABORTED
+        );
     }
 
     #[test]
@@ -417,17 +604,45 @@ mod tests {
         group.raw(&Ending::of(true).args(ID).as_args());
         assert_eq!(group.run(&format!("SISMEMBER s {}", &popped[..1])), ":0");
         assert_eq!(group.run("EXISTS n"), ":0", "it has kept its TTL");
-        assert_eq!(group.raw(&resolve_args(ID, false).as_args()), COMMITTED);
+        assert_eq!(
+            group.raw(&resolve_args(ID, Query::Vote).as_args()),
+            COMMITTED
+        );
     }
 
     #[test]
     fn a_shard_that_has_denied_its_vote_refuses_a_late_step() {
         let mut group = TestGroup::new();
-        assert_eq!(group.raw(&resolve_args(ID, false).as_args()), ABORTED);
+        assert_eq!(group.raw(&resolve_args(ID, Query::Vote).as_args()), ABORTED);
         assert_eq!(stage(&mut group, 0, &[0, 1], "0 2 INCR n"), b":1\r\n");
         assert!(!group.databases.has_txn_records());
         assert_eq!(stage(&mut group, 1, &[0], "0 2 INCR n"), COMMITTED);
         assert_eq!(group.run("GET n"), "$1 1");
+    }
+
+    #[test]
+    fn an_abort_refuses_the_step_that_it_has_overtaken() {
+        let mut group = TestGroup::new();
+        group.raw(&Ending::Abort.args(ID).as_args());
+        assert_eq!(stage(&mut group, 0, &[0, 1], "0 2 INCR n"), b":1\r\n");
+    }
+
+    #[test]
+    fn a_vote_can_be_withdrawn_until_it_is_confirmed() {
+        for (query, answer, value) in [
+            (Query::Peek, ABORTED, "$-1"),
+            (Query::Vote, STAGED, "$1 1"),
+            (Query::Replies, STAGED, "$1 1"),
+        ] {
+            let mut group = TestGroup::new();
+            assert_eq!(stage(&mut group, 0, &[0, 1], "0 2 INCR n"), STAGED);
+            assert_eq!(group.raw(&resolve_args(ID, query).as_args()), STAGED);
+            let withdrawal = resolve_args(ID, Query::Withdraw);
+            assert_eq!(group.raw(&withdrawal.as_args()), answer, "{query:?}");
+            group.raw(&Ending::Commit.args(ID).as_args());
+            assert_eq!(group.run("GET n"), value);
+            assert!(!group.databases.keyspace(0).is_pinned(b"n"));
+        }
     }
 
     /// Regression: a node whose clock was an hour fast treated a key as expired.
@@ -439,6 +654,8 @@ mod tests {
                 fence: 0,
                 ran_at: Timestamp(group.now.0.saturating_add_signed(ahead_ms)),
                 is_locked: false,
+                is_run: false,
+                follows_push: false,
                 wants_replies: false,
                 participants: [0][..].into(),
             };

@@ -431,6 +431,10 @@ fn finish(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandR
     let ending = Ending::parse(call.arg(2));
     let commits = ending == Ending::Commit;
     match databases.txn_record(id) {
+        // It may have overtaken its RF.STAGE, whose record would then have no locks.
+        None if ending == Ending::Abort && call.semantics >= staged::RUNS_SINCE => {
+            databases.raise_fence()
+        }
         // It was finished before, or never prepared.
         None | Some(TxnRecord::Committed { .. }) => {}
         Some(record) if ending == Ending::Void => {

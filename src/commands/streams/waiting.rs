@@ -9,13 +9,10 @@ use super::ids::{self, write_id};
 use super::BASE;
 use crate::blocking::{BlockingType, BlockingWait, TimeoutAt};
 use crate::framework::spec::{Arity, Command, Flags, KeyFlags, KeySpec, Merge, Run, Spread};
-use crate::internal::NOT_UNWRAPPED;
 use crate::{Call, CommandResult};
 
-/// The first semantics version with [`READ_AFTER`] and [`HAS_GROUP`].
+/// The first semantics version with [`HAS_GROUP`].
 pub const CHECKED_READS_SINCE: u16 = 12;
-/// `RF.XAFTER index key XREAD ...`: what RF.AFTER is for MGET.
-pub const READ_AFTER: &str = "RF.XAFTER";
 /// `RF.HASGROUP key group`
 const HAS_GROUP: &str = "RF.HASGROUP";
 
@@ -36,17 +33,6 @@ pub static COMMANDS: &[Command] = &[
         flags: Flags::READONLY.and(Flags::INTERNAL),
         waits: Some(WAITS),
         run: Run::Read(has_any),
-        ..BASE
-    },
-    Command {
-        name: READ_AFTER,
-        complexity: "O(N), N: entries returned",
-        summary: "Runs XREAD on one stream, unless a transaction has written it after a log index.",
-        arity: Arity::AtLeast(7),
-        keys: &[KeySpec::one(2, KeyFlags::RO_ACCESS)],
-        flags: Flags::READONLY.and(Flags::INTERNAL),
-        semantics: CHECKED_READS_SINCE,
-        run: Run::Read(|_, _, _| Err(NOT_UNWRAPPED)),
         ..BASE
     },
     Command {

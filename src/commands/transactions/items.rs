@@ -35,6 +35,8 @@ pub enum Item<'a> {
         /// The argument index of the command name.
         first: usize,
         args: Args<'a>,
+        /// `None` if this release does not know it.
+        command: Option<&'static Registered>,
         is_counted: bool,
     },
 }
@@ -59,11 +61,17 @@ impl<'a> Item<'a> {
     }
 
     /// The database, the command and the arguments of a known command.
+    #[inline]
     pub fn command(self) -> Option<(u16, &'static Registered, Args<'a>)> {
-        let Item::Command { database, args, .. } = self else {
-            return None;
-        };
-        Some((database, registry().called(&args, None)?, args))
+        match self {
+            Item::Command {
+                database,
+                args,
+                command,
+                ..
+            } => Some((database, command?, args)),
+            _ => None,
+        }
     }
 }
 
@@ -72,6 +80,8 @@ impl<'a> Item<'a> {
 pub struct Items<'a> {
     pub(crate) args: Args<'a>,
     pub(crate) at: usize,
+    /// The last command, which is often the next one too.
+    last: Option<&'static Registered>,
 }
 
 impl<'a> Items<'a> {
@@ -81,7 +91,11 @@ impl<'a> Items<'a> {
     }
 
     pub fn starting_at(args: Args<'a>, at: usize) -> Self {
-        Self { args, at }
+        Self {
+            args,
+            at,
+            last: None,
+        }
     }
 
     /// The index of the next item's first argument.
@@ -94,8 +108,12 @@ impl<'a> Items<'a> {
         self.at == self.args.len()
     }
 
+    #[inline]
     fn number(&self, at: usize) -> Option<i64> {
-        self.args.get(at).and_then(canonical_int)
+        match self.args.get(at)? {
+            [digit @ b'0'..=b'9'] => Some(i64::from(digit - b'0')),
+            digits => canonical_int(digits),
+        }
     }
 
     fn database(&self, at: usize) -> Option<u16> {
@@ -126,13 +144,13 @@ impl<'a> Iterator for Items<'a> {
             (Item::Found { first, count }, 2 + count)
         } else {
             let count = usize::try_from(self.number(at + 1)?).ok()?;
+            let args = self.args.part(at + 2, count).filter(|it| !it.is_empty())?;
+            self.last = registry().called(&args, self.last);
             let command = Item::Command {
                 database: self.database(at)?,
                 first: at + 2,
-                args: self
-                    .args
-                    .part(at + 2, count)
-                    .filter(|args| !args.is_empty())?,
+                args,
+                command: self.last,
                 is_counted,
             };
             (command, 2 + count)
@@ -159,10 +177,9 @@ pub fn can_run(command: &Command, args: &Args, databases: usize) -> bool {
     let all_fit = items.by_ref().all(|item| match item {
         Item::Known(_) | Item::Found { .. } => true,
         Item::Guard { database, .. } => usize::from(database) < databases,
-        Item::Command { database, args, .. } => {
-            let within = registry().called(&args, None);
-            usize::from(database) < databases && within.is_some_and(may_be_within)
-        }
+        Item::Command {
+            database, command, ..
+        } => usize::from(database) < databases && command.is_some_and(may_be_within),
     });
     all_fit && items.is_at_end()
 }
@@ -180,22 +197,10 @@ pub fn holds_scripts(command: &Command, args: &Args) -> bool {
 
 fn has_script_item(args: &Args) -> bool {
     let is_script = |item| match item {
-        // Every EXEC that is applied gets here, so most commands are not looked up.
-        Item::Command { args, .. } if !may_name_script(args.at(0)) => false,
-        Item::Command { args, .. } => {
-            let within = registry().called(&args, None);
-            within.is_none_or(|within| within.command.is_scripting())
-        }
+        Item::Command { command, .. } => command.is_none_or(|it| it.command.is_scripting()),
         _ => false,
     };
     Items::new(*args).any(is_script)
-}
-
-fn may_name_script(name: &[u8]) -> bool {
-    let starts = |with: &str| {
-        (name.get(..with.len())).is_some_and(|it| it.eq_ignore_ascii_case(with.as_bytes()))
-    };
-    ["EVAL", "FCALL", "RF."].into_iter().any(starts)
 }
 
 /// Whether a call can run on copies from the selected database alone. A script counts if it can be run again, because it
@@ -267,11 +272,15 @@ fn for_each_key_of(items: Items, visit: &mut dyn FnMut(usize, KeyFlags)) {
             Item::Found { first, count } => {
                 (first..first + count).for_each(|at| visit(at, KeyFlags::RW_UPDATE));
             }
-            Item::Command { first, args, .. } => {
-                if let Some(command) = registry().called(&args, None) {
-                    for_each_key(command.command, &args, |at, flags| visit(first + at, flags));
-                }
+            Item::Command {
+                first,
+                args,
+                command: Some(command),
+                ..
+            } => {
+                for_each_key(command.command, &args, |at, flags| visit(first + at, flags));
             }
+            Item::Command { .. } => {}
         }
     }
 }

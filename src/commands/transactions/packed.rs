@@ -262,7 +262,7 @@ impl Packing {
     /// Reserves space for `items` items, with `args` arguments and `bytes` bytes in total.
     pub fn with_capacity(items: usize, args: usize, bytes: usize) -> Self {
         Self {
-            words: OwnedArgs::with_capacity(1 + 2 * items + args, 16 + 8 * items + bytes),
+            words: OwnedArgs::with_capacity(1 + 2 * items + args, 16 + 8 * (items + args) + bytes),
             ..Self::default()
         }
     }
@@ -312,14 +312,33 @@ impl Packing {
         command: &Registered,
         words: impl ExactSizeIterator<Item = impl AsRef<[u8]>>,
     ) {
+        self.begin_command(database, command, words.len());
+        self.words.extend(words);
+    }
+
+    /// Like [`Packing::command`], and faster.
+    #[inline]
+    pub fn call(&mut self, database: u16, command: &Registered, args: &Args) {
+        self.begin_command(database, command, args.len());
+        self.words.append(args);
+    }
+
+    #[inline]
+    fn begin_command(&mut self, database: u16, command: &Registered, words: usize) {
         self.is_in(database);
         // RF.EXECREAD holds only plain reads, and no scripts.
         self.writes |= !matches!(command.command.run, Run::Read(_));
         self.grows |= command.takes_memory;
-        for number in [usize::from(database), words.len()] {
+        for number in [usize::from(database), words] {
             self.words.extend([itoa::Buffer::new().format(number)]);
         }
-        self.words.extend(words);
+    }
+
+    /// Adds all items of another packed transaction, which has neither guards nor scripts.
+    pub fn items_of(&mut self, database: u16, command: &Registered, args: &Args) {
+        self.is_in(database);
+        self.writes |= command.is_write;
+        self.words.append(&args.tail());
     }
 
     fn is_in(&mut self, database: u16) {

@@ -2,13 +2,10 @@
 
 use std::collections::VecDeque;
 
-use ringfort_cluster::{GroupId, MapVersion, NodeId};
-use ringfort_protocol::{Args, OwnedArgs};
+use ringfort_cluster::{MapVersion, NodeId};
+use ringfort_protocol::Args;
 
 use super::wire::{self, ReadHead};
-use crate::reply::io::Forwarded;
-use crate::request::line::CommandLine;
-use crate::request::target::{ConnKey, ReplyTo, Seq, Waiter};
 
 /// A batch gets no further command once its request, or its expected response, has this size.
 const BATCH_BYTES_SOFT: usize = 256 << 10;
@@ -22,13 +19,7 @@ const READ_OVERHEAD_BYTES: usize = 64;
 pub(super) enum Asker {
     Nobody,
     Probe,
-    Client {
-        conn: ConnKey,
-        seq: Seq,
-        slot: u16,
-        command: u16,
-    },
-    /// The key at `position` of the MGETs that have this number.
+    /// The key at `position` of the run that has this number.
     Key {
         number: u32,
         position: u32,
@@ -40,8 +31,6 @@ pub(super) struct Read {
     pub asker: Asker,
     /// The place of its group.
     pub place: u16,
-    /// Its offset in the request.
-    pub at: u32,
 }
 
 pub(super) struct Batch {
@@ -110,7 +99,6 @@ impl Batches {
         batch.reads.push(Read {
             asker,
             place: place as u16,
-            at: at as u32,
         });
         self.bytes += batch.request.len() - at;
         self.reads += 1;
@@ -165,30 +153,5 @@ impl Batches {
     pub fn count_replies(&mut self, replies: usize, bytes: usize) {
         self.reply_bytes_mean =
             (self.reply_bytes_mean * REPLIES_AVERAGED + bytes) / (REPLIES_AVERAGED + replies);
-    }
-}
-
-/// The command at the offset `at` of a request, for the general path.
-pub(super) fn command_at(
-    request: &[u8],
-    at: u32,
-    group: GroupId,
-    worker: u16,
-    (conn, seq): (ConnKey, Seq),
-) -> Forwarded {
-    let mut spans = Vec::new();
-    let (head, _) = wire::take_read(request, &mut (at as usize), &mut spans)
-        .expect("this worker has encoded it");
-    let waiter = Waiter::Client {
-        conn: conn.place,
-        uses: conn.uses,
-        seq,
-        is_one_group: false,
-    };
-    Forwarded {
-        group,
-        database: head.database,
-        target: ReplyTo::new(worker, waiter, head.proto.into()),
-        line: CommandLine::of(OwnedArgs::new(Args::new(request, &spans).from(0))),
     }
 }

@@ -1,37 +1,30 @@
 //! Reads of groups that have no replica on this node. A turn's reads go to each node as one batch, which that node answers at once, as a
 //! leader or under a read lease (docs/design/reads.md, "Batched reads").
 //!
-//! A batched read is only an attempt, and is never retried here. It is *withdrawn* if it is refused or late, or if its connection sends
-//! anything else for its slot. It then takes the general path as if it had just arrived, and its answer in the batch is ignored.
+//! A batched read is only an attempt, and is never retried here. If it is refused or late, its run is sent again in another way.
 
 mod batches;
 mod cover;
-pub(crate) mod mgets;
 mod routes;
+pub(crate) mod runs;
 mod serve;
 mod wire;
 
 use std::collections::BTreeMap;
 
-use ringfort_cluster::{slot_of, timers, Epoch, GroupId, NodeId};
-use ringfort_commands::{for_each_key, Registered, Spread};
+use ringfort_cluster::{timers, Epoch, GroupId, Monotonic, NodeId};
 use ringfort_protocol::{Args, Proto};
 use ringfort_store::Rng;
+use slab::Slab;
 
 use crate::context::Context;
 use crate::forward::ForwardHost;
 use crate::metrics::paths::Path;
-use crate::multikey::MultiKeyHost;
-use crate::os::reached;
+use crate::os::clock::monotonic_clock;
 use crate::peer::Channel;
-use crate::reply::io::Forwarded;
-use crate::reply::pieces::WaitingReply;
-use crate::reply::sequencer::MERGED_KEYS_MAX;
-use crate::request::invocation::{ClientCall, Invocation};
-use crate::request::reader::PreparedCommand;
-use crate::request::target::ConnKey;
+use crate::request::invocation::Invocation;
 use crate::state::budgets::MemoryBudgets;
-use batches::{command_at, Asker, Batches, Read};
+use batches::{Asker, Batches, Read};
 use routes::Route;
 use wire::{Answer, Kind, ReadHead};
 
@@ -43,7 +36,7 @@ const READS_MAX: usize = 1 << 16;
 const BACKLOG_BYTES_MAX: usize = 1 << 20;
 
 /// What batched reads need from the worker.
-pub(crate) trait BatchHost: ForwardHost + MultiKeyHost {
+pub(crate) trait BatchHost: ForwardHost {
     fn batched_reads(&mut self) -> (&mut BatchedReads, &mut Context);
 }
 
@@ -53,9 +46,7 @@ pub(crate) struct BatchedReads {
     batches: Batches,
     /// By the place of the group.
     routes: Vec<Route>,
-    mgets: mgets::Mgets,
-    /// In order, for [`send_withdrawn`].
-    withdrawn: Vec<Forwarded>,
+    readings: Slab<runs::Reading>,
     preferred: BTreeMap<GroupId, NodeId>,
     /// The topology and the nodes for which these were chosen, and the tick at which that was last checked.
     preferred_for: (Epoch, Vec<NodeId>),
@@ -65,119 +56,13 @@ pub(crate) struct BatchedReads {
     now: u64,
 }
 
-/// Batches a command with one key of this worker, if it can. Otherwise withdraws what that command must not overtake, and returns false.
-/// `is_sequenced`: the connection records the slots of its commands.
-#[inline(never)]
-pub(crate) fn take(
-    host: &mut impl BatchHost,
-    call: &ClientCall,
-    prepared: &PreparedCommand,
-    is_sequenced: bool,
-) -> bool {
-    let (invocation, conn, slot) = (&call.invocation, call.conn, prepared.slot);
-    let (command, place, (this, cx)) = (
-        invocation.command,
-        usize::from(prepared.group_place),
-        host.batched_reads(),
-    );
-    let (order, at) = (cx.order(), cx.io.outbox(conn).replies());
-    let is_eligible = command.reads_named_keys
-        && command.is_simple
-        && is_sequenced
-        && !cx.groups[place].standing.is_held
-        && this.admits(cx, invocation, 1)
-        && wire::fits(&invocation.args)
-        && cx.io.outbox(conn).sequencer.may_batch(order, at, slot);
-    let database = invocation.database;
-    let Some(node) = is_eligible
-        .then(|| route(host, place, database, &invocation.args))
-        .flatten()
-    else {
-        let sequencer = &host.cx_mut().io.outbox(conn).sequencer;
-        if sequencer.has_batched(at, Some(slot)) && !planted!(BatchedReadOvertaken) {
-            withdraw(host, conn.key(), |it| it == slot);
-        }
-        return false;
-    };
-    let (this, cx) = host.batched_reads();
-    let outbox = cx.io.outbox(conn);
-    let seq = outbox.reserve(call.wanted);
-    outbox.sequencer.note_batched(outbox.replies(), seq, slot);
-    let asker = Asker::Client {
-        conn: conn.key(),
-        seq,
-        slot,
-        command: command.id as u16,
-    };
-    let head = ReadHead {
-        kind: Kind::Command,
-        proto: invocation.caller.proto,
-        database,
-    };
-    this.batches.close_full();
-    this.batches.add(
-        (node, cx.reader.map.version()),
-        place,
-        asker,
-        head,
-        &invocation.args,
-    );
-    cx.flush_wanted = true;
-    true
-}
-
-/// Withdraws the reads that any other command of their connection must not overtake.
-#[inline(never)]
-pub(crate) fn make_way(
-    host: &mut impl BatchHost,
-    conn: ConnKey,
-    command: &Registered,
-    args: &Args,
-) {
-    let outbox = host.cx().io.outbox_of(conn);
-    let has_batched = |slot| outbox.is_some_and(|it| it.sequencer.has_batched(it.replies(), slot));
-    if !has_batched(None) {
-        return;
-    }
-    let names_its_keys = command.is_simple || matches!(command.command.spread, Spread::ByKey(_));
-    let mut may_overtake = !names_its_keys || args.len() > MERGED_KEYS_MAX;
-    if !may_overtake {
-        for_each_key(command.command, args, |at, _| {
-            may_overtake |= has_batched(Some(slot_of(args.at(at)).0))
-        });
-    }
-    if may_overtake {
-        withdraw(host, conn, |_| true);
-    }
-}
-
-#[cold]
-fn withdraw(host: &mut impl BatchHost, conn: ConnKey, has_slot: impl Fn(u16) -> bool) {
-    let (this, cx) = host.batched_reads();
-    this.withdraw(cx, |_, it| matches!(it.asker, Asker::Client { conn: of, slot, .. } if of == conn && has_slot(slot)));
-    send_withdrawn(host);
-}
-
-/// Withdraws everything. Must be called before the group map changes.
+/// Gives up all batches. Must be called before the group map changes.
 pub(crate) fn reset(host: &mut impl BatchHost) {
     let (this, cx) = host.batched_reads();
-    this.withdraw(cx, |_, _| true);
+    for node in Vec::from_iter(this.batches.by_node.iter().map(|it| it.0)) {
+        this.give_up(cx, node);
+    }
     this.routes.clear();
-    send_withdrawn(host);
-}
-
-fn send_withdrawn(host: &mut impl BatchHost) {
-    let (this, cx) = host.batched_reads();
-    let (commands, mgets) = (
-        std::mem::take(&mut this.withdrawn),
-        std::mem::take(&mut this.mgets.refused),
-    );
-    reached("batched reads withdrawn", commands.len() + mgets.len());
-    cx.flush_wanted = true;
-    host.within_turn(|host| {
-        commands.iter().for_each(|it| host.run_forwarded(it));
-        mgets.into_iter().for_each(|it| it.send_to_leaders(host));
-    });
 }
 
 /// The node for a read of the group at `place`. The read also serves as a probe for a better one.
@@ -299,13 +184,11 @@ pub(crate) fn tick(host: &mut impl BatchHost) {
 #[cold]
 pub(crate) fn on_node_lost(host: &mut impl BatchHost, node: NodeId) {
     let (this, cx) = host.batched_reads();
-    this.withdraw(cx, |at, _| at == node);
-    while this.batches.pop(node).is_some() {}
+    this.give_up(cx, node);
     for route in this.routes.iter_mut().filter(|it| it.node == Some(node)) {
         route.node = None;
         route.demote(this.now);
     }
-    send_withdrawn(host);
 }
 
 /// Whether a frame of the Raft link is for [`on_frame`].
@@ -320,7 +203,6 @@ pub(crate) fn on_frame(host: &mut impl BatchHost, from: NodeId, frame: &[u8]) ->
         wire::REQUEST => serve::answer(host, from, frame),
         _ => this.on_response(cx, from, frame),
     };
-    send_withdrawn(host);
     parsed.is_some()
 }
 
@@ -332,20 +214,9 @@ impl BatchedReads {
         }
     }
 
-    #[inline(always)]
-    pub fn is_empty(&self) -> bool {
-        self.batches.reads == 0
-    }
-
     #[inline]
     pub fn has_unsent(&self) -> bool {
         self.batches.has_unsent
-    }
-
-    /// Whether commands for the group at `place` may be in a batch.
-    #[inline(always)]
-    pub fn has_route(&self, place: usize) -> bool {
-        self.routes.get(place).is_some_and(|it| it.node.is_some())
     }
 
     /// Whether a command may add this many reads.
@@ -357,35 +228,11 @@ impl BatchedReads {
             && cx.allows(Path::BatchedRead)
     }
 
-    /// The caller must then call [`send_withdrawn`]. `select` must not leave behind a later read of a connection's slot.
     #[cold]
-    fn withdraw(&mut self, cx: &mut Context, select: impl Fn(NodeId, &Read) -> bool) {
-        for (node, batches) in &mut self.batches.by_node {
-            for batch in batches {
-                for read in batch.reads.iter_mut().filter(|it| select(*node, it)) {
-                    match std::mem::replace(&mut read.asker, Asker::Nobody) {
-                        Asker::Nobody | Asker::Probe => {}
-                        Asker::Key { number, position } => {
-                            self.mgets.add(cx, (number, position), None, self.now)
-                        }
-                        Asker::Client {
-                            conn, seq, slot, ..
-                        } => {
-                            let group = cx.groups[usize::from(read.place)].id;
-                            self.withdrawn.push(command_at(
-                                &batch.request,
-                                read.at,
-                                group,
-                                cx.number,
-                                (conn, seq),
-                            ));
-                            wire::mark_withdrawn(&mut batch.request, read.at as usize);
-                            if let Some(outbox) = cx.io.outbox_if_open(conn) {
-                                outbox.sequencer.note_withdrawn(seq, slot);
-                            }
-                        }
-                    }
-                }
+    fn give_up(&mut self, cx: &mut Context, node: NodeId) {
+        while let Some(batch) = self.batches.pop(node) {
+            for read in batch.reads {
+                self.pass_on(cx, read.asker, None, Monotonic::ZERO);
             }
         }
     }
@@ -393,78 +240,51 @@ impl BatchedReads {
     /// Returns `None` if it is malformed. The batch then times out.
     fn on_response(&mut self, cx: &mut Context, node: NodeId, mut bytes: &[u8]) -> Option<()> {
         let id = wire::take_response_head(&mut bytes)?;
-        let Some(count) = self
-            .batches
-            .of(node)
-            .front()
-            .filter(|it| it.id == id)
-            .map(|it| it.reads.len())
-        else {
+        let batch = self.batches.of(node).front().filter(|it| it.id == id);
+        let Some(count) = batch.map(|it| it.reads.len()) else {
             return Some(());
         };
         self.batches.count_replies(count, bytes.len());
+        // The worker's own reading may be from before the response was written.
+        let now = monotonic_clock();
         for number in 0..count {
             let answer = wire::take_answer(&mut bytes)?;
             let pending = &mut self.batches.of(node)[0].reads[number];
             let read = *pending;
-            // A refused command stays, to be withdrawn together with those that follow it.
-            if answer.reply.is_some() || !matches!(read.asker, Asker::Client { .. }) {
-                pending.asker = Asker::Nobody;
-            }
-            self.on_answer(cx, node, read, &answer);
+            pending.asker = Asker::Nobody;
+            self.update_route(cx, node, read, answer.reply.is_some());
+            self.pass_on(cx, read.asker, Some(&answer), now);
         }
         self.batches.pop(node).map(drop)
     }
 
     #[inline]
-    fn on_answer(&mut self, cx: &mut Context, node: NodeId, read: Read, answer: &Answer) {
+    fn pass_on(&mut self, cx: &mut Context, asker: Asker, answer: Option<&Answer>, now: Monotonic) {
+        if let Asker::Key { number, position } = asker {
+            if self.readings[number as usize].add(position as usize, answer, now) {
+                self.readings.remove(number as usize).finish(cx);
+            }
+        }
+    }
+
+    #[inline]
+    fn update_route(&mut self, cx: &Context, node: NodeId, read: Read, is_answered: bool) {
         let place = usize::from(read.place);
-        match (read.asker, answer.reply) {
-            (Asker::Nobody, _) | (Asker::Probe, None) => return,
-            (Asker::Probe, Some(_)) => return self.on_probe_accepted(cx, node, place, answer.number),
-            (Asker::Key { number, position }, reply) => {
-                self.routes[place].index = answer.number;
-                self.mgets.add(cx, (number, position), reply, self.now);
-            }
-            (Asker::Client { conn, seq, .. }, Some(reply)) if reply.starts_with(b"-") || cx.io.slow.is_slow(answer.number) => {
-                let request = &self.batches.of(node)[0].request;
-                let command = command_at(request, read.at, cx.groups[place].id, cx.number, (conn, seq));
-                cx.io.finish_read(&command, WaitingReply::copy_of(reply), answer.number);
-            }
-            (Asker::Client { conn, seq, command, .. }, Some(reply)) => {
-                cx.count(Path::BatchedRead);
-                cx.io.stats.called_often(command.into(), 1, answer.number);
-                cx.io.fill(conn, seq, reply);
-            }
-            (Asker::Client { conn, slot, .. }, None) => self.withdraw(cx, |_, it| {
-                matches!(it.asker, Asker::Client { conn: of, slot: on, .. } if (of, on) == (conn, slot))
-            }),
-        }
         let route = &mut self.routes[place];
-        if route.node == Some(node) && !route.count(answer.reply.is_some(), self.now) {
-            self.end_route(cx, place);
-            self.routes[place].demote(self.now);
+        let is_preferred = || self.preferred.get(&cx.groups[place].id) == Some(&node);
+        match read.asker {
+            Asker::Probe
+                if is_answered && route.node.is_none_or(|it| it != node && is_preferred()) =>
+            {
+                route.begin(node, self.now);
+            }
+            Asker::Key { .. }
+                if route.node == Some(node) && !route.count(is_answered, self.now) =>
+            {
+                route.node = None;
+                route.demote(self.now);
+            }
+            _ => {}
         }
-    }
-
-    #[cold]
-    fn on_probe_accepted(&mut self, cx: &mut Context, node: NodeId, place: usize, index: u64) {
-        let is_preferred = self.preferred.get(&cx.groups[place].id) == Some(&node);
-        if self.routes[place]
-            .node
-            .is_none_or(|it| it != node && is_preferred)
-        {
-            self.end_route(cx, place);
-            self.routes[place].begin(node, index, self.now);
-        }
-    }
-
-    fn end_route(&mut self, cx: &mut Context, place: usize) {
-        let node = self.routes[place].node.take();
-        self.withdraw(cx, |at, it| {
-            Some(at) == node
-                && matches!(it.asker, Asker::Client { .. })
-                && usize::from(it.place) == place
-        });
     }
 }

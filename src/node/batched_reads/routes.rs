@@ -9,14 +9,14 @@ const PROBE_TICKS: u64 = 2;
 /// After the preferred replica has failed, the leader is used for this long.
 const DEMOTED_TICKS: u64 = 100;
 /// After the leader has failed too, reads are not batched for this long.
-pub(super) const PAUSE_TICKS: u64 = 20;
+const PAUSE_TICKS: u64 = 20;
 /// A refusal outweighs this many answers.
 const REFUSAL_COST: u16 = 16;
 const CREDIT_MAX: u16 = 16 * REFUSAL_COST;
 
 /// Recent answers against refusals.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Credit(u16);
+struct Credit(u16);
 
 impl Credit {
     /// Returns false if it is used up.
@@ -33,10 +33,7 @@ impl Credit {
 
 #[derive(Clone, Default)]
 pub(super) struct Route {
-    /// All of the group's batched commands are at this node. They must be withdrawn when it changes.
     pub node: Option<NodeId>,
-    /// A log index that the group has applied.
-    pub index: u64,
     credit: Credit,
     answered_at: u64,
     probe_at: u64,
@@ -68,9 +65,8 @@ impl Route {
         self.node.is_some() && now > self.answered_at + timers::ticks(timers::READ_ROUTE_IDLE)
     }
 
-    pub fn begin(&mut self, node: NodeId, index: u64, now: u64) {
-        (self.node, self.index, self.answered_at, self.credit) =
-            (Some(node), index, now, Credit(2 * REFUSAL_COST));
+    pub fn begin(&mut self, node: NodeId, now: u64) {
+        (self.node, self.answered_at, self.credit) = (Some(node), now, Credit(2 * REFUSAL_COST));
     }
 
     /// Returns false if the node refuses too much.
@@ -97,14 +93,14 @@ mod tests {
     fn a_replica_that_refuses_gives_way_to_the_leader_and_is_tried_again_later() {
         let (mut route, near, leader) = (Route::default(), Some(NodeId(1)), Some(NodeId(2)));
         assert_eq!(route.review(0, near, leader), [near, leader]);
-        route.begin(NodeId(1), 0, 0);
+        route.begin(NodeId(1), 0);
         assert_eq!(route.review(2, near, leader), [None, None]);
         assert!((0..1000).all(|read| route.count(read % 20 > 0, 2)));
         assert!(!(0..1000).all(|read| route.count(read % 10 > 0, 2)));
         route.demote(2);
         route.node = None;
         assert_eq!(route.review(4, near, leader), [None, leader]);
-        route.begin(NodeId(2), 0, 4);
+        route.begin(NodeId(2), 4);
         assert_eq!(route.review(2 + DEMOTED_TICKS, near, leader), [near, None]);
     }
 }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use ringfort_cluster::NodeId;
-use ringfort_commands::{registry, Registered};
+use ringfort_commands::{registry, Registered, Spread};
 use ringfort_protocol::Args;
 use ringfort_store::{hash_key, BegunLookup};
 
@@ -68,13 +68,11 @@ pub(super) fn answer(host: &mut impl BatchHost, from: NodeId, frame: &[u8]) -> O
             let Some(read) = reads[number].as_ref().filter(|_| has_budget) else {
                 return (0, false);
             };
-            let is_answered = read.run(host, Args::new(frame, &spans[read.args.clone()]), out);
-            if read.head.kind != Kind::Command {
-                return (host.cx().groups[read.place].applied().0 .0, is_answered);
-            }
+            let age_us = read.run(host, Args::new(frame, &spans[read.args.clone()]), out);
             let before =
                 std::mem::replace(&mut spent_ns, host.cx().io.nanos().saturating_sub(began_ns));
-            (spent_ns.saturating_sub(before), is_answered)
+            let number = wire::number_of(spent_ns.saturating_sub(before), age_us.unwrap_or(0));
+            (number, age_us.is_some())
         });
     }
     // A response that is lost times out at its receiver.
@@ -105,13 +103,13 @@ impl Read {
         range: Range<usize>,
     ) -> Option<Self> {
         let key_at = match head.kind {
-            Kind::Withdrawn => return None,
+            Kind::Withdrawn | Kind::Indexed => return None,
             _ if !command.reads_named_keys || usize::from(head.database) >= cx.databases() => {
                 return None
             }
-            _ => command
-                .single_key
-                .or_else(|| (command.command.name == "MGET" && args.len() == 2).then_some(1))?,
+            _ => command.single_key.or_else(|| {
+                (matches!(command.command.spread, Spread::ByKey(_)) && args.len() == 2).then_some(1)
+            })?,
         };
         let key = args.get(key_at)?;
         let place = cx.place_here(cx.group_of(key))?;
@@ -129,9 +127,9 @@ impl Read {
         })
     }
 
-    /// Returns false, having written nothing, to refuse it.
+    /// Returns the age of its key if that was asked for, or else 0. `None`, with nothing written, refuses it.
     #[inline]
-    fn run(&self, host: &mut impl Dispatcher, args: Args, out: &mut Vec<u8>) -> bool {
+    fn run(&self, host: &mut impl Dispatcher, args: Args, out: &mut Vec<u8>) -> Option<u64> {
         let ReadHead {
             kind,
             proto,
@@ -143,25 +141,19 @@ impl Read {
             hash: self.begun.hash,
         };
         if !may_read(host, self.place, key) {
-            return false;
+            return None;
         }
         let cx = host.cx_mut();
-        let (seed, group) = (cx.rng.next_u64(), &cx.groups[self.place]);
-        match kind {
-            Kind::Probe => true,
-            Kind::Key(index)
-                if group.has_transaction_after(index, key) && !planted!(BatchSeesHalf) =>
-            {
-                false
-            }
-            _ => {
-                let call = group.read_call(args, database, cx.now(), seed, proto);
-                let read = |_: &_| group.read_up_to(self.command, &call, ELEMENTS_MAX, out);
-                group
-                    .databases
-                    .keyspace(database)
-                    .expect_read(key.name, self.begun, read)
-            }
-        }
+        let (seed, now, at) = (cx.rng.next_u64(), cx.now(), cx.monotonic());
+        let group = &mut cx.groups[self.place];
+        let age_us = match kind {
+            Kind::Probe => return Some(0),
+            Kind::Aged => group.age_us(key, now, at),
+            _ => 0,
+        };
+        let call = group.read_call(args, database, now, seed, proto);
+        let read = |_: &_| group.read_up_to(self.command, &call, ELEMENTS_MAX, out);
+        let keyspace = group.databases.keyspace(database);
+        (keyspace.expect_read(key.name, self.begun, read)).then_some(age_us)
     }
 }

@@ -7,8 +7,8 @@
 //! answer    length u32 | number u64 | reply
 //! ```
 //!
-//! Numbers are little-endian. Only a [`Kind::Key`] has an index. A refusal has the largest length, and no reply. The number is the
-//! duration of a [`Kind::Command`] in nanoseconds, and otherwise the applied index of the key's group.
+//! Numbers are little-endian. Only a [`Kind::Indexed`] has an index. A refusal has the largest length, and no reply. The lower half of the
+//! number is the duration of the read in nanoseconds. For a [`Kind::Aged`], the upper half is the age of its key in microseconds.
 
 use std::ops::Range;
 
@@ -27,13 +27,14 @@ const REFUSED: u32 = u32::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Its sender no longer wants the answer.
+    /// Only nodes of 0.6.0 send these two, and have to ask the leader instead.
     Withdrawn,
+    Indexed,
     Command,
     /// Asks only whether the read would be answered.
     Probe,
-    /// An MGET of one key, which no transaction may have written after this log index.
-    Key(u64),
+    /// Also asks for how long the key has had its value.
+    Aged,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -48,6 +49,26 @@ pub struct Answer<'a> {
     pub number: u64,
     /// `None` for a refusal.
     pub reply: Option<&'a [u8]>,
+}
+
+impl Answer<'_> {
+    pub fn nanos(&self) -> u32 {
+        self.number as u32
+    }
+
+    pub fn age_us(&self) -> u32 {
+        (self.number >> 32) as u32
+    }
+}
+
+#[inline]
+pub fn number_of(nanos: u64, age_us: u64) -> u64 {
+    u64::from(saturated(age_us)) << 32 | u64::from(saturated(nanos))
+}
+
+#[inline]
+pub fn saturated(number: u64) -> u32 {
+    number.try_into().unwrap_or(u32::MAX)
 }
 
 #[inline]
@@ -74,7 +95,8 @@ pub fn put_read(out: &mut Vec<u8>, head: ReadHead, args: &Args) {
         Kind::Withdrawn => 0,
         Kind::Command => 1,
         Kind::Probe => 2,
-        Kind::Key(_) => 3,
+        Kind::Indexed => unreachable!("it is only received"),
+        Kind::Aged => 4,
     };
     let [low, high] = head.database.to_le_bytes();
     out.extend_from_slice(&[
@@ -84,18 +106,10 @@ pub fn put_read(out: &mut Vec<u8>, head: ReadHead, args: &Args) {
         high,
         args.len() as u8,
     ]);
-    if let Kind::Key(index) = head.kind {
-        out.extend_from_slice(&index.to_le_bytes());
-    }
     for arg in args.from(0) {
         out.extend_from_slice(&(arg.len() as u16).to_le_bytes());
         out.extend_from_slice(arg);
     }
-}
-
-/// Turns the [`Kind::Command`] at `at` into a [`Kind::Withdrawn`].
-pub fn mark_withdrawn(frame: &mut [u8], at: usize) {
-    frame[at] = 0;
 }
 
 /// Parses the read at `at` and advances past it. Returns the range of `spans` to which its arguments were added.
@@ -112,7 +126,8 @@ pub fn take_read(
             0 => Kind::Withdrawn,
             1 => Kind::Command,
             2 => Kind::Probe,
-            3 => Kind::Key(u64::from_le_bytes(take_array(bytes)?)),
+            3 => take_array::<8>(bytes).map(|_| Kind::Indexed)?,
+            4 => Kind::Aged,
             _ => return None,
         },
         proto: *[Proto::Resp2, Proto::Resp3].get(usize::from(proto))?,
@@ -172,7 +187,7 @@ mod tests {
 
     #[test]
     fn a_request_round_trips_and_a_truncated_one_is_rejected() {
-        for kind in [Kind::Withdrawn, Kind::Command, Kind::Probe, Kind::Key(7)] {
+        for kind in [Kind::Withdrawn, Kind::Command, Kind::Probe, Kind::Aged] {
             let head = ReadHead {
                 kind,
                 proto: Proto::Resp3,

@@ -74,6 +74,11 @@ impl Waiters {
         Some(self.queues.get(number)?.target.waiter)
     }
 
+    /// Whether any is blocked on this key of a database.
+    pub fn wait_for(&self, group: GroupId, (database, key): (u16, &[u8])) -> bool {
+        (self.queues).has_waiters(&BlockingKey::new(group, database, key.into()))
+    }
+
     /// Takes the groups for [`Waiters::forward_idle`] and the keys for [`Waiters::serve`].
     pub(super) fn take_work(&mut self) -> (Vec<GroupId>, Vec<BlockingKey>) {
         let lost_groups = std::mem::take(&mut self.lost_groups);

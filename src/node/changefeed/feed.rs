@@ -451,7 +451,7 @@ mod tests {
         let before = worker.cx.groups[0].applied().0;
         assert!(start.reached.contains(&(GroupId(0), before)), "{start:?}");
         client.send(worker, &["SET", &keys[0], "a"]);
-        client.send(worker, &["SET", &keys[1], "b"]);
+        FakeClient::of(worker).send(worker, &["SET", &keys[1], "b"]);
         worker.flush();
         client.send(worker, &["SET", &keys[1], "c"]);
         worker.flush();

@@ -24,7 +24,6 @@ use crate::membership::view::ViewReader;
 use crate::metrics::paths::Path;
 use crate::os::clock::{monotonic_clock, wall_ahead_ms};
 use crate::reply::io::ReplyRouter;
-use crate::reply::sequencer::Order;
 use crate::request::reader::RequestReader;
 use crate::request::target::{ReplyTo, Waiter};
 use crate::state::execution::ExecutionTimer;
@@ -124,17 +123,6 @@ impl Context {
     #[inline(always)]
     pub(crate) fn count(&self, path: Path) {
         self.io.stats.count_path(path, 1);
-    }
-
-    /// The order that plain connections have to keep.
-    #[inline(always)]
-    pub(crate) fn order(&self) -> Order {
-        let is_fully_replicated = self.shared.topology.is_fully_replicated();
-        Order::new(
-            self.live.pipeline_order,
-            self.io.is_one_group,
-            is_fully_replicated,
-        )
     }
 
     /// The index in `groups` of a group of this worker.

@@ -11,7 +11,6 @@ use crate::group::{GroupReplica, KeyToRead};
 use crate::metrics::paths::Path;
 use crate::multikey::many_keys::KeyLookup;
 use crate::raft::healing::Healing;
-use crate::reply::outbox::Outbox;
 use crate::request::invocation::ClientCall;
 use crate::request::reader::PreparedCommand;
 
@@ -24,7 +23,7 @@ pub(crate) enum Reader {
     OtherWorker,
 }
 
-/// The reader for a command with one key. It must see the writes to its slot that its connection sent before it.
+/// The reader for a command with one key. Its connection must have nothing in flight.
 #[inline(always)]
 pub(crate) fn reader_of_key(
     host: &impl Dispatcher,
@@ -46,14 +45,8 @@ pub(crate) fn reader_of_key(
         name: (invocation.command.single_key).map_or(&[], |at| invocation.args.at(at)),
         hash: prepared.hash,
     };
-    let may_read_now = |it: &Outbox| {
-        !it.is_waiting()
-            || it
-                .sequencer
-                .may_read_now(cx.order(), it.replies(), prepared.slot)
-    };
     match prepared.is_here {
-        _ if !cx.io.outbox_of(call.conn.key()).is_none_or(may_read_now) => None,
+        _ if cx.io.is_waiting(call.conn.key()) && !planted!(ReadOvertakesWrite) => None,
         true => host
             .may_read_key(place, key())
             .then_some(Reader::Here(place)),

@@ -196,6 +196,7 @@ mod tests {
             session,
             report_from: Default::default(),
             is_one_group: false,
+            follows: false,
         };
         let args = ringfort_protocol::OwnedArgs::new(["DEL", &key_in(worker, GroupId(0))]);
         let invocation = Invocation::internal(args.as_args(), 0);
@@ -235,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn del_proposes_only_the_parts_that_have_existing_keys() {
+    fn a_del_of_missing_keys_keeps_its_place_in_a_pipeline() {
         let dir = tempfile::tempdir().unwrap();
         let mut alone = Alone::with_two_groups(dir.path(), "none");
         let worker = &mut alone.worker;
@@ -246,21 +247,26 @@ mod tests {
         client.send(worker, &["MSET", a, "1", b, "1", c, "1"]);
         crate::testing::settle(worker);
         assert_eq!(client.heard(worker), "+OK ");
-        let changes = worker.cx.io.stats.changes.get();
         client.send(worker, &["DEL", a, d]);
         client.send(worker, &["DEL", d, "none"]);
         client.send(worker, &["UNLINK", d, c, b]);
         assert_eq!(client.heard(worker), "", "replies keep their order");
-        worker.flush();
+        crate::testing::settle(worker);
         assert_eq!(client.heard(worker), ":1 :0 :2 ");
-        // `b` and `c` are in one group.
-        assert_eq!(worker.cx.io.stats.changes.get() - changes, 2);
+        let changes = worker.cx.io.stats.changes.get();
+        client.send(worker, &["DEL", a, b, d]);
+        assert_eq!(client.heard(worker), ":0 ");
+        assert_eq!(
+            worker.cx.io.stats.changes.get(),
+            changes,
+            "it is not logged"
+        );
         // What comes in the same turn is taken away again.
         client.send(worker, &["SET", a, "1"]);
         client.send(worker, &["DEL", b, a]);
         client.send(worker, &["LPOP", b]);
         client.send(worker, &["EXISTS", a, b]);
-        worker.flush();
+        crate::testing::settle(worker);
         assert_eq!(client.heard(worker), "+OK :1 $-1 :0 ");
         alone.stop();
     }

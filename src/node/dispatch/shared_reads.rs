@@ -25,7 +25,6 @@ use crate::metrics::stats::WorkerStats;
 use crate::raft::healing::Healing;
 use crate::reply::deferred::ELEMENTS_AT_ONCE;
 use crate::reply::io::{ticks_of, BriefCalls, Connection, Slice, SLICE_NS};
-use crate::reply::sequencer::Order;
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
 use crate::request::look_ahead::{first_steps, look_up};
@@ -288,17 +287,16 @@ impl ReadingThread {
         self.ticks.delta_as_nanos(self.began, self.since)
     }
 
-    /// The order that a connection's commands have to keep. None if all keep theirs anyway.
+    /// Whether writes that were routed by this version of the map keep the order of their connection.
     #[inline]
-    pub(crate) fn order(&mut self, map_version: MapVersion) -> Option<Order> {
+    pub(crate) fn may_stage(
+        &mut self,
+        version: MapVersion,
+        is_in_lane: impl FnOnce() -> bool,
+    ) -> bool {
         self.live.refresh();
-        let (topology, setting) = (&self.shared.topology, self.live.pipeline_order);
-        let order = Order::new(
-            setting,
-            topology.is_undivided_in(map_version),
-            topology.is_fully_replicated(),
-        );
-        (self.shared.leadership.is_distributed()).then_some(order)
+        let topology = &self.shared.topology;
+        topology.is_undivided_in(version) || topology.is_settled_in(version) && is_in_lane()
     }
 
     /// Compresses a staged write on this thread, without the worker lock.

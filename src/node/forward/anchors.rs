@@ -19,20 +19,23 @@ pub fn take(
     group: GroupId,
     target: ReplyTo,
 ) -> bool {
-    let (order, cx) = (worker.cx().order(), worker.cx_mut());
+    let cx = worker.cx_mut();
+    if !cx.io.is_one_group {
+        return false;
+    }
     let Some(((outbox, seq), (conn, _))) = cx.io.outbox_for(&target).zip(target.waiter.client())
     else {
         return false;
     };
     let is_anchored = !call.command.is_write
-        && outbox.sequencer.may_anchor(order, outbox.replies(), seq)
+        && outbox.sequencer.may_anchor(outbox.replies(), seq)
         && may_anchor(cx, call, group);
     if let Some(outbox) = cx
         .io
         .outbox_if_open(conn)
         .filter(|_| is_anchored || call.command.is_write)
     {
-        outbox.sequencer.note_logged(order, seq);
+        outbox.sequencer.note_logged(seq);
     }
     if !is_anchored {
         return false;

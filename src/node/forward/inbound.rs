@@ -37,6 +37,7 @@ pub fn accept(
             session: head.session,
             report_from: head.report_from,
             is_one_group: cx.reader.map.sole().is_some(),
+            follows: !head.is_first,
         },
         proto: head.proto,
         untouched: head.untouched,
@@ -138,6 +139,7 @@ pub fn answer_probe(worker: &mut impl ForwardHost, from: PeerWorker, request: u6
             session: 0,
             report_from: Default::default(),
             is_one_group: false,
+            follows: false,
         },
         ..ReplyTo::NOBODY
     };

@@ -10,6 +10,7 @@ use ringfort_commands::{for_each_key, registry, Spread};
 use ringfort_store::canonical_int;
 
 use crate::context::Context;
+use crate::group::changes::CheckedRead;
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
 
@@ -58,6 +59,17 @@ fn concerns_others(cx: &Context, call: &Invocation, group: GroupId, target: &Rep
     let (command, args) = (call.command.command, &call.args);
     if cx.reader.map.has_joined(group) {
         return !concerns_records(call) || cx.is_retired(group);
+    }
+    if let Some(read) = CheckedRead::of(call.command, args) {
+        return concerns_others(
+            cx,
+            &Invocation {
+                line: read.line,
+                ..*call
+            },
+            group,
+            target,
+        );
     }
     if let Some(at) = call.command.single_key {
         return cx.group_of(args.at(at)) != group;

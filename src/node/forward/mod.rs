@@ -13,7 +13,7 @@ mod large_appends;
 pub(crate) mod misrouted;
 mod origins;
 pub(crate) mod peer_outbox;
-mod retry;
+pub(crate) mod retry;
 pub mod shutdown;
 pub(crate) mod unblock;
 pub(crate) mod wire;
@@ -24,6 +24,7 @@ use ringfort_cluster::{Epoch, GroupId, Monotonic, NodeId, ReplicaId};
 use ringfort_commands::for_each_key;
 use ringfort_protocol::OwnedArgs;
 
+use crate::capability::Capability;
 use crate::context::{Context, Dispatcher, LocalRead};
 use crate::membership::lease::Need;
 use crate::membership::Passage;
@@ -264,9 +265,8 @@ pub fn retry_held(worker: &mut impl ForwardHost) {
 /// Routes the commands that were held during a split by the new map.
 #[cold]
 fn route_again(worker: &mut impl ForwardHost, released: Vec<Released>) {
-    let order = worker.cx().order();
-    // By connection: the groups and the commands of its writes.
-    let mut writes = BTreeMap::new();
+    // By connection: the group of its first command.
+    let mut lanes = BTreeMap::new();
     for Released {
         command,
         predates_split,
@@ -274,24 +274,16 @@ fn route_again(worker: &mut impl ForwardHost, released: Vec<Released>) {
     } in released
     {
         let (call, target) = (command.invocation(), command.target);
-        // A connection may have relied on one group to keep a signal behind its earlier writes.
+        // A connection may have relied on one group to keep its order.
         if let (Waiter::Client { conn, uses, .. }, true) = (target.waiter, predates_split) {
             let mut group = command.group;
             for_each_key(call.command.command, &call.args, |at, _| {
                 group = worker.cx().group_of(call.args.at(at));
             });
-            let earlier: &mut Vec<_> = writes.entry((target.worker, conn, uses)).or_default();
-            let overtakes = |&(of, id): &(GroupId, usize)| {
-                of != group && order.counts_as_signal(call.command.signals && id != call.command.id)
-            };
-            if earlier.iter().any(overtakes) && !call.command.may_wait {
+            let lane = *lanes.entry((target.worker, conn, uses)).or_insert(group);
+            if lane != group && !call.command.may_wait {
                 worker.cx_mut().complete_error(target, SPLIT_APART);
                 continue;
-            }
-            if order.counts_as_write(call.command.is_write)
-                && !earlier.contains(&(group, call.command.id))
-            {
-                earlier.push((group, call.command.id));
             }
         }
         submit(worker, &call, command.group, target);
@@ -432,6 +424,7 @@ fn send(worker: &mut impl ForwardHost, to: NodeId, request: u64) {
     };
     let (args, target) = (sent.args.as_args(), sent.target);
     head.report_from = cx.io.report_from(&target);
+    head.is_first &= cx.has(Capability::ORDERED_RUNS);
     peers.push_forward(to, command_bytes(&args), |frame| {
         put_map_version(frame, &cx.reader.map);
         put_command(frame, &head, &args);

@@ -67,8 +67,10 @@ const OVERTAKEN: &str =
     "TRYAGAIN the group's leader became unreachable, and a later write to the key may have been applied";
 const REFUSAL_LOST: &str =
     "TRYAGAIN the group's leader became unreachable after a later write; the command was not applied";
-const NO_LEADER: &str =
+pub(crate) const NO_LEADER: &str =
     "CLUSTERDOWN the group has no reachable leader; the command was not applied";
+/// A group counts as unreachable for this long after that error. Reads may never show that it is back.
+const LEADERLESS_TICKS: u64 = 20;
 const TOO_MANY: &str =
     "BUSY too many commands are waiting for other nodes; the command was not applied";
 const TOO_LARGE: &str = "ERR the command is too large to forward to the group's leader";
@@ -163,6 +165,8 @@ pub struct Forwarding {
     /// The number of refusals by group. A command's round is that number plus one; see `wire`.
     refusals: BTreeMap<GroupId, u32>,
     hints: BTreeMap<GroupId, hints::Hint>,
+    /// The groups whose last command has found no leader, each with the tick until which that counts.
+    leaderless: BTreeMap<GroupId, u64>,
     /// The leaders that have recently fallen silent, each with the tick until which that counts.
     avoided: BTreeMap<NodeId, u64>,
     /// Nodes whose worker that serves this one has a link to this process. Any other node cannot
@@ -219,6 +223,12 @@ impl Forwarding {
     #[inline]
     pub fn has_waiting(&self, group: GroupId) -> bool {
         !self.held.is_empty() && self.held.contains_key(&group)
+    }
+
+    /// The groups at which a command would probably have to wait for a leader.
+    pub(crate) fn unreachable_groups(&mut self, view: &impl ForwardView) -> Vec<GroupId> {
+        (self.leaderless).retain(|it, until| self.ticks < *until && !view.leads(*it));
+        Vec::from_iter(self.held.keys().chain(self.leaderless.keys()).copied())
     }
 
     /// Whether a node still owes this worker a reply.
@@ -335,12 +345,15 @@ impl Forwarding {
             proto: held.command.target.proto,
             untouched: held.command.target.untouched,
             report_from: Default::default(),
+            is_first: !held.command.target.waiter.follows(),
         };
         Some((head, &held.command))
     }
 
     fn fail(&mut self, held: &Held, text: &'static str) {
         self.held_bytes -= held.cost();
+        self.leaderless
+            .extend((text == NO_LEADER).then(|| (held.group(), self.ticks + LEADERLESS_TICKS)));
         let action = ForwardAction::Fail(held.command.target, text);
         self.actions.push_back(action);
     }

@@ -37,8 +37,8 @@
 //! blocked command, which still gets a reply. `go away`, `unblock` and notifications have frames of
 //! their own, because a version that does not know a record skips the rest of the frame.
 //!
-//! The lowest bit of `flags` is CLIENT NO-TOUCH. The others are a [`ReportFrom`], which older
-//! versions ignore. Only a command that sets it gets a `slow` record, before its reply.
+//! The lowest bit of `flags` is CLIENT NO-TOUCH, and the highest is [`Head::is_first`]. The others are a [`ReportFrom`]. Only a
+//! command that sets it gets a `slow` record, before its reply.
 
 use ringfort_cluster::{wide, Epoch, GroupId, GroupMap, MapVersion, NodeId};
 use ringfort_protocol::{Args, OwnedArgs, Proto};
@@ -63,6 +63,7 @@ pub const DENIAL: u8 = 18;
 const CONDITION: u8 = 19;
 const SYNC: u8 = 20;
 const UNTOUCHED: u8 = 1;
+const IS_FIRST: u8 = 0x80;
 /// The effects of a script take several arguments for each of its keys.
 const ARGS_MAX: usize = 32 << 20;
 
@@ -136,6 +137,8 @@ pub struct Head {
     pub proto: Proto,
     pub untouched: bool,
     pub report_from: ReportFrom,
+    /// It need not keep its order with earlier commands.
+    pub is_first: bool,
 }
 
 #[derive(Debug, PartialEq)]
@@ -213,7 +216,9 @@ pub fn put_command(out: &mut Vec<u8>, head: &Head, args: &Args) {
     wide::put(out, head.group.0);
     out.extend(head.database.to_le_bytes());
     out.push(u8::from(head.proto == Proto::Resp3));
-    out.push(head.report_from.0 << 1 | u8::from(head.untouched));
+    out.push(
+        (u8::from(head.is_first) * IS_FIRST) | (head.report_from.0 << 1) | u8::from(head.untouched),
+    );
     out.extend((args.len() as u32).to_le_bytes());
     args.from(0).for_each(|arg| put_sized(out, arg));
 }
@@ -376,7 +381,8 @@ fn take_command(restarted_at: Epoch, bytes: &mut &[u8]) -> Option<ForwardedComma
         database,
         proto: *[Proto::Resp2, Proto::Resp3].get(usize::from(proto))?,
         untouched: flags & UNTOUCHED != 0,
-        report_from: ReportFrom(flags >> 1),
+        is_first: flags & IS_FIRST != 0,
+        report_from: ReportFrom((flags & !IS_FIRST) >> 1),
     };
     let count = u32::from_le_bytes(take_array(bytes)?) as usize;
     // An argument takes at least four bytes, so a corrupt count cannot cause a large allocation.
@@ -407,6 +413,7 @@ mod tests {
             database: 15,
             proto: Proto::Resp3,
             untouched: true,
+            is_first: true,
             report_from: ReportFrom(15),
         };
         let args = OwnedArgs::new([&b"SET"[..], b"key", b""]);

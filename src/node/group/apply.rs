@@ -75,7 +75,10 @@ impl GroupReplica {
                 self.membership = next;
             }
         }
-        if let Some(split) = split_in(entry) {
+        let split = split_in(entry);
+        let is_plain = split.is_none() && self.pauses.current.is_none();
+        self.changes.begin_entry(index, is_plain);
+        if let Some(split) = split {
             self.apply_split(entry, split);
         } else if entry.kind == EntryKind::Commands && self.frozen_for().is_some() {
             self.apply_while_frozen(entry, replies);
@@ -330,6 +333,7 @@ impl GroupReplica {
         replies: &mut impl ReplySink,
     ) {
         applying.progress.writes += 1;
+        (self.changes).note_write(pending.command, args, &self.databases);
         if let Some(run) = run {
             once::record(
                 &mut self.databases.sessions,
@@ -435,6 +439,7 @@ impl GroupReplica {
                 if is_step {
                     reply = reply.expecting_up_to(elements_max);
                     self.late_replies.before_step(&mut self.databases, call);
+                    self.changes.note_step(&call.args, &self.databases);
                 }
                 let result = run(&mut self.databases, call, &mut reply);
                 let is_awaited = is_step && pending.is_awaited() && reply.since(0) == STAGED;

@@ -10,7 +10,6 @@ use ringfort_commands::scripting::with_code;
 use ringfort_store::{Databases, Limits};
 
 use super::{GroupReplica, ReplySink};
-use crate::reply::collector::NEWER;
 use crate::reply::io::Forwarded;
 use crate::request::line::CommandLine;
 use crate::request::target::Waiter;
@@ -95,15 +94,10 @@ impl GroupReplica {
         for (pending, args) in turns.flat_map(each_command) {
             match pending.target.waiter {
                 Waiter::Nobody | Waiter::Eviction => {}
-                // It has lost its RF.AFTER, so the whole read is repeated.
-                Waiter::Part { .. } if pending.is_read && pending.is_atomic => {
-                    let refusal = format!("{NEWER}{} {}\r\n", self.id, self.applied.0 .0);
-                    replies.answer(pending, refusal.as_bytes());
-                }
                 Waiter::Blocked(_) | Waiter::Settlement(_) => {
                     replies.reply(pending, &args, NOT_PROPOSED);
                 }
-                _ if pending.is_atomic && !pending.is_read => {
+                _ if pending.is_atomic => {
                     replies.reply(pending, &args, NOT_PROPOSED);
                 }
                 _ => {

@@ -74,11 +74,8 @@ impl LateReplies {
 
     /// The replies that a step asks for, if it is an RF.RESOLVE of such a transaction.
     pub fn wanted_by(&self, step: &Call) -> Option<&[u8]> {
-        let (id, _) = Step::of(&step.args).filter(|it| {
-            it.1 == Step::Resolve {
-                wants_replies: true,
-            }
-        })?;
+        let (id, _) = Step::of(&step.args)
+            .filter(|it| matches!(it.1, Step::Resolve(_)) && it.1.wants_replies())?;
         let replies = self.0.iter().find(|it| it.id == id)?.replies.as_ref()?;
         Some(&replies[usize::from(step.proto == Proto::Resp3)])
     }

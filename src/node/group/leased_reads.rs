@@ -64,18 +64,6 @@ impl GroupReplica {
             && !keyspace.may_expire_by(key.name, key.hash, horizon)
     }
 
-    /// Whether a transaction may have written a key after a log index. The key must be readable here.
-    #[inline]
-    pub fn has_transaction_after(&self, index: u64, key: KeyToRead) -> bool {
-        if self.leads() {
-            return !self.is_unwritten_since(index, std::iter::once(key.name));
-        }
-        let (keys, applied) = (self.leased_reads.unapplied.as_ref(), self.applied.0);
-        keys.is_none_or(|it| {
-            !(it.last_transaction(key.hash, applied).0..=applied.0).contains(&index)
-        })
-    }
-
     /// Counts a read that a read lease would keep on this node.
     #[inline]
     pub fn count_follower_read(&self) {

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use hashbrown::hash_table::HashTable;
 use ringfort_cluster::{timers, Index, Monotonic};
+use ringfort_commands::for_each_key;
 use ringfort_commands::internal::effects::changes_databases;
 use ringfort_commands::internal::sessions::{read_within, ANCHOR, READ, SESSION};
 use ringfort_commands::internal::sizes::SIZES;
@@ -17,10 +18,10 @@ use ringfort_commands::internal::two_phase::{for_each_changed_key, PreparedStep}
 use ringfort_commands::scripting::is_confined_to_its_keys;
 use ringfort_commands::search::POSITION;
 use ringfort_commands::transactions::items::holds_scripts;
-use ringfort_commands::{for_each_key, Registered};
 use ringfort_protocol::Args;
 use ringfort_store::{hash_key, TransactionId, TxnRecord};
 
+use super::changes::CheckedRead;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
@@ -40,7 +41,7 @@ const LARGE_HOLD_KEYS: usize = 10_000;
 /// The hash of a key. Keys with the same hash are locked together, which is harmless.
 type Key = u64;
 
-pub(super) fn key_of(key: &[u8]) -> Key {
+fn key_of(key: &[u8]) -> Key {
     hash_key((0, 0), key)
 }
 
@@ -140,6 +141,12 @@ fn claim_of(invocation: &Invocation) -> Claim {
     }
     if let Some((_, args)) = (command.name == READ).then(|| read_within(args)).flatten() {
         return claim_of(&invocation.with_args(args));
+    }
+    if let Some(read) = CheckedRead::of(invocation.command, args) {
+        return claim_of(&Invocation {
+            line: read.line,
+            ..*invocation
+        });
     }
     // A script may use undeclared keys of its group.
     if command.is_scripting() && !is_confined_to_its_keys(args) || holds_scripts(command, args) {
@@ -371,7 +378,7 @@ impl Locks {
         }
         let command = command();
         let is_from =
-            |writer| (self.waiting.iter()).any(|it| writer_of(&it.command) == Some(writer));
+            |sender| (self.waiting.iter()).any(|it| sender_of(&it.command) == Some(sender));
         if is_free && !follower_of(&command).is_some_and(is_from) {
             return Admission::GoesOn;
         }
@@ -481,11 +488,9 @@ impl Locks {
         true
     }
 
-    /// Releases a transaction's locks and drops its RF.LOCK, which may still wait here after its
-    /// coordinator has lost the connection. Returns false if it had no locks.
-    pub fn withdraw(&mut self, id: TransactionId) -> bool {
-        self.dismiss(|waiting| locker(&waiting.command) == Some(id));
-        self.release(id)
+    /// Removes a transaction's reservation and its waiting step, which is returned for a reply.
+    pub fn withdraw(&mut self, id: TransactionId) -> Vec<Forwarded> {
+        self.dismiss(|waiting| locker(&waiting.command) == Some(id))
     }
 
     /// The effects of a transaction are about to be proposed. Returns false if its locks are gone.
@@ -522,16 +527,24 @@ impl Locks {
         for hold in self.holds.values().filter(|hold| !hold.ends_soon) {
             lasting.add(hold.claim());
         }
-        let mut writers = BTreeSet::new();
+        let mut senders = BTreeSet::new();
         for waiting in &self.waiting {
             let claim = waiting.claim.as_deref();
-            let follows = follower_of(&waiting.command).is_some_and(|it| writers.contains(&it));
+            let follows = follower_of(&waiting.command).is_some_and(|it| senders.contains(&it));
             if locker(&waiting.command).is_some() || follows || !lasting.is_free(claim) {
                 lasting.add(claim);
-                writers.extend(writer_of(&waiting.command));
+                senders.extend(sender_of(&waiting.command));
             }
         }
         lasting.is_free(claim_of(step).as_deref())
+    }
+
+    /// Whether a step needs a key of a transaction that has long been waiting for its outcome.
+    pub(super) fn meets_stalled(&self, step: &Invocation, now: Monotonic) -> bool {
+        let is_stalled = |it: &&Hold| it.is_bound && now.since(it.since) > timers::BATCH_STALL;
+        let mut stalled = Claims::default();
+        (self.holds.values().filter(is_stalled)).for_each(|it| stalled.add(it.claim()));
+        !stalled.is_free(None) && !stalled.is_free(claim_of(step).as_deref())
     }
 
     /// Whether the key is locked, or a command waits for it.
@@ -544,12 +557,6 @@ impl Locks {
         let (mut holds, hash) = (self.holds.values(), key_of(key));
         self.is_claimed(key)
             && holds.any(|it| it.is_bound && it.claim().is_none_or(|keys| keys.contains(&hash)))
-    }
-
-    /// The keys of a transaction whose effects were proposed. None stands for all.
-    pub(super) fn keys_of(&self, id: TransactionId) -> Option<&[Key]> {
-        let hold = self.holds.get(&id).filter(|hold| hold.is_bound);
-        hold.map_or(Some(&[]), Hold::claim)
     }
 
     /// Every step bound so far is in the log up to `last`, or never will be.
@@ -581,11 +588,11 @@ impl Locks {
         for hold in self.holds.values() {
             self.claims.add(hold.claim());
         }
-        let (mut ready, mut writers) = (Vec::new(), BTreeSet::new());
+        let (mut ready, mut senders) = (Vec::new(), BTreeSet::new());
         for next in std::mem::take(&mut self.waiting) {
-            let follows = follower_of(&next.command).is_some_and(|it| writers.contains(&it));
+            let follows = follower_of(&next.command).is_some_and(|it| senders.contains(&it));
             if follows || next.is_reservation || !self.claims.is_free(next.claim.as_deref()) {
-                writers.extend(writer_of(&next.command));
+                senders.extend(sender_of(&next.command));
                 self.claims.add(next.claim.as_deref());
                 self.waiting.push_back(next);
                 continue;
@@ -681,38 +688,31 @@ fn locker(command: &Forwarded) -> Option<TransactionId> {
         .and_then(|_| id_of(&command.args.as_args()))
 }
 
-/// The sender of a write, as far as a leader can tell: all connections of a remote worker are one.
-/// A pipeline sends a signal right after its writes to the same group (`reply/sequencer.rs`). If one of
-/// these waits for a lock, a change of leader would let a reader see the signal without it.
+/// The sender of a command, as far as a leader can tell: all connections of a remote worker are one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Writer {
+enum Sender {
     Local { worker: u16, conn: u32, uses: u32 },
     Remote(RemoteCaller),
 }
 
-/// None for a step and for a blocking command, after which its connection sends nothing. A read counts
-/// only while one group has all keys.
-fn writer_of(write: &Forwarded) -> Option<Writer> {
-    let (command, worker) = (write.command, write.target.worker);
+/// None for a step, and for a command that blocks, after which its connection sends nothing.
+fn sender_of(call: &Forwarded) -> Option<Sender> {
+    let (command, worker) = (call.command, call.target.worker);
     let is_protocol = command.step.is_some() || command.command.name == SESSION;
-    if !command.is_write && !write.target.waiter.is_one_group() || command.may_wait || is_protocol {
+    let blocks = (command.command.waits).is_some_and(|it| it.is_wanted(&call.args.as_args()));
+    if is_protocol || blocks {
         return None;
     }
-    match write.target.waiter {
-        Waiter::Client { conn, uses, .. } => Some(Writer::Local { worker, conn, uses }),
-        _ => caller_of(&write.target).map(Writer::Remote),
+    match call.target.waiter {
+        Waiter::Client { conn, uses, .. } => Some(Sender::Local { worker, conn, uses }),
+        _ => caller_of(&call.target).map(Sender::Remote),
     }
-}
-
-/// An EXEC may contain a signal.
-fn may_signal(command: &Registered) -> bool {
-    command.signals || command.command.keys_within.is_some()
 }
 
 /// The sender of a command that must follow that sender's waiting ones.
-fn follower_of(command: &Forwarded) -> Option<Writer> {
-    let is_ordered = command.target.waiter.is_one_group() || may_signal(command.command);
-    writer_of(command).filter(|_| is_ordered)
+fn follower_of(command: &Forwarded) -> Option<Sender> {
+    sender_of(command)
+        .filter(|_| command.target.waiter.follows() && !planted!(LockedCommandOvertaken))
 }
 
 fn cost(command: &Forwarded) -> usize {

@@ -2,8 +2,8 @@
 //! the turn. Data changes only through [`GroupReplica::apply`].
 
 mod apply;
+pub(crate) mod changes;
 mod codes;
-mod commits;
 mod deposed;
 pub(crate) mod image;
 pub mod join;
@@ -34,6 +34,7 @@ mod unapplied_keys;
 pub mod values;
 mod verdicts;
 pub mod wanted;
+mod written_keys;
 mod zero_copy;
 
 use std::collections::VecDeque;
@@ -102,7 +103,7 @@ pub struct GroupReplica {
     effects: scripts::ScriptEffects,
     verdicts: verdicts::Verdicts,
     pub propagation: propagation::Propagated,
-    commits: commits::RecentCommits,
+    changes: changes::RecentChanges,
     late_replies: late_replies::LateReplies,
     split: split::SplitState,
 }
@@ -158,7 +159,7 @@ impl GroupReplica {
             effects: Default::default(),
             verdicts: Default::default(),
             propagation: Default::default(),
-            commits: Default::default(),
+            changes: Default::default(),
             late_replies: Default::default(),
             split: Default::default(),
         };

@@ -7,6 +7,7 @@ use ringfort_commands::{Call, CommandError, CommandResult, Registered, Run};
 use ringfort_protocol::{Args, Proto, Reply};
 use ringfort_store::{with_counted_lookups, BegunLookup, Rng, Timestamp};
 
+use super::changes::CheckedRead;
 use super::{GroupReplica, InFlight, PendingCommand, ReplySink};
 
 const DIVIDED: &[u8] = b"-TRYAGAIN the group was divided while the read was waiting\r\n";
@@ -54,6 +55,14 @@ impl GroupReplica {
         replies: &mut impl ReplySink,
     ) {
         let clock = Timestamp(stamp.clock_ms).max(self.clock.last);
+        if let Some(read) = CheckedRead::of(pending.command, args) {
+            let (database, now) = (pending.database, self.read_clock(clock));
+            let within = PendingCommand::read(pending.target, read.line.command, database);
+            return match self.refusal_of(&read, database, now) {
+                Some(refusal) => replies.answer(pending, refusal.as_bytes()),
+                None => self.run_read(&within, &read.line.args, stamp, at, replies),
+            };
+        }
         let names_keys = pending.command.first_key.is_some();
         if !names_keys && self.begin_key_walk(pending, args, clock, replies) {
             return;

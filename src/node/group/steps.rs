@@ -6,13 +6,12 @@ use ringfort_commands::internal::exclusive::{list_some, lists_all, write_sizes};
 use ringfort_commands::internal::sessions::SESSION;
 use ringfort_commands::internal::SLOT_KEYS;
 use ringfort_commands::search::POSITION;
-use ringfort_commands::steps::{LockMode, Step, Ticket, LOST, TAKEN, WATCHED};
+use ringfort_commands::steps::{LockMode, Step, Ticket, LOST, STALLED, TAKEN, WATCHED};
 use ringfort_commands::Call;
 use ringfort_protocol::{OwnedArgs, Reply};
 use ringfort_store::{Databases, Keyspace, TxnRecord, ValueRef};
 
-use super::commits::RecentCommits;
-use super::locks::{caller_of, is_exclusive, key_of, Admission, Locks};
+use super::locks::{caller_of, is_exclusive, Admission, Locks};
 use super::values::{are_too_large, hand_over, values, LockOptions, LockReply, Stamps};
 use super::GroupReplica;
 use crate::reply::io::{Forwarded, Gathered};
@@ -90,6 +89,9 @@ impl GroupReplica {
             Step::Stage(head) => match head.is_locked || locks.try_lock(call, id, &target, now) {
                 true => require(locks.bind_stage(id, &head), LOST),
                 false if locks.is_free_soon(call) => wait(locks),
+                false if head.is_run && locks.meets_stalled(call, now) => {
+                    Admission::Refused(STALLED)
+                }
                 false => Admission::Refused(TAKEN),
             },
             Step::Take if !locks.try_lock(call, id, &target, now) => Admission::Refused(TAKEN),
@@ -106,7 +108,7 @@ impl GroupReplica {
                 Admission::GoesOn
             }
             Step::Outcome => require(locks.revoke(id, caller_of(&target)), IN_PROGRESS),
-            Step::Resolve { .. } | Step::Forget => Admission::GoesOn,
+            Step::Resolve(_) | Step::Forget => Admission::GoesOn,
         }
     }
 
@@ -118,12 +120,6 @@ impl GroupReplica {
             return Vec::new();
         };
         for id in settled {
-            match locks.keys_of(id) {
-                Some(keys) => keys
-                    .iter()
-                    .for_each(|key| self.commits.note(*key, self.applied.0)),
-                None => self.commits = RecentCommits::since(self.applied.0),
-            }
             locks.release(id);
         }
         locks.take_ready(now)
@@ -168,7 +164,6 @@ impl GroupReplica {
                 }
             }
         }
-        self.commits = RecentCommits::since(self.applied.0);
         waiting
     }
 
@@ -185,17 +180,6 @@ impl GroupReplica {
             self.applied.0 >= end && self.databases.txn_record(id).is_none()
         });
         locks.take_overdue(now, timers::us(timers::LOCK_WAIT))
-    }
-
-    /// Whether no transaction has written these keys after a log index. They must not be locked.
-    pub fn is_unwritten_since<'a>(&self, index: u64, keys: impl Iterator<Item = &'a [u8]>) -> bool {
-        // A later index can only come from before a forced recovery.
-        (self.commits.last_of(keys.map(key_of)).0..=self.applied.0 .0).contains(&index)
-    }
-
-    /// Whether this leader has seen every transaction after a log index.
-    pub fn knows_commits_since(&self, index: u64) -> bool {
-        (self.commits.floor().0..=self.applied.0 .0).contains(&index)
     }
 
     /// Whether this replica knows of a write to the key that it has not applied. This is a guess.
@@ -262,7 +246,7 @@ impl GroupReplica {
                 reply.raw(&names);
             }
             Step::LockAll(_) => write_sizes(&self.databases, call, reply),
-            Step::Release => reply.int(i64::from(locks.is_some_and(|it| it.withdraw(id)))),
+            Step::Release => reply.int(i64::from(locks.is_some_and(|it| it.release(id)))),
             // Admission has revoked the locks of an uncommitted transaction.
             Step::Outcome => reply.int(i64::from(self.databases.txn_record(id).is_some())),
             step => unreachable!("{step:?} is logged"),
@@ -304,5 +288,5 @@ impl GroupReplica {
 
 /// Whether a call is an RF.RESOLVE for a transaction on which the group has not voted.
 pub(super) fn finds_no_vote(databases: &Databases, call: &Call) -> bool {
-    matches!(Step::of(&call.args), Some((id, Step::Resolve { .. })) if databases.txn_record(id).is_none())
+    matches!(Step::of(&call.args), Some((id, Step::Resolve(_))) if databases.txn_record(id).is_none())
 }

@@ -224,12 +224,14 @@ fn a_deposed_leader_does_not_continue_the_slow_scripts_of_other_nodes() {
         session: 7,
         report_from: Default::default(),
         is_one_group: true,
+        follows: true,
     };
     let own = Waiter::Client {
         conn: 0,
         uses: 1,
         seq: Seq(0),
         is_one_group: true,
+        follows: true,
     };
     let terms = Terms {
         may_be_put_off: true,

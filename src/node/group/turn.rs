@@ -116,12 +116,6 @@ impl OpenTurn {
         Ok(added.bytes)
     }
 
-    /// Marks the read that was just added as the content of an RF.AFTER.
-    pub(crate) fn mark_snapshot_read(&mut self) {
-        let added = self.commands.list.last_mut();
-        added.expect("it was just added").is_atomic = true;
-    }
-
     pub(super) fn may_create_keys(&mut self) -> bool {
         let list = &self.commands.list;
         let creates_none = |it: &&PendingCommand| it.command.only_takes || it.changes_no_key();

@@ -3,25 +3,21 @@
 
 use ringfort_cluster::replica::EntryKind;
 use ringfort_cluster::{Batch, Index, LogEntry};
-use ringfort_commands::framework::registry::ASSEMBLE;
 use ringfort_commands::internal::effects::changes_databases;
-use ringfort_commands::internal::sessions::is_session_command;
 use ringfort_commands::internal::two_phase::for_each_changed_key;
-use ringfort_commands::internal::uploads::{DISCARD, UPLOAD};
-use ringfort_commands::scripting::{is_confined_to_its_keys, script_digest, with_script};
 use ringfort_commands::steps::{id_of, StepKind};
-use ringfort_commands::transactions::items::{Item, Items};
-use ringfort_commands::{for_each_key, registry, Registered, Run, Spread};
+use ringfort_commands::{registry, Registered};
 use ringfort_protocol::{Args, Span};
 use ringfort_store::{Databases, TransactionId};
 use smallvec::SmallVec;
 
-use super::commits::{RecentCommits, BUCKETS};
+use super::written_keys::WrittenKeys;
 
+/// Those of the keys of undecided transactions.
+const BUCKETS: usize = 256;
 /// An entry with more keys per bucket, or more arguments in one command, counts as changing every key. That
 /// bounds the time and memory that it takes to record.
 const KEYS_PER_BUCKET_MAX: usize = 2;
-const SCRIPTS: usize = 32;
 
 /// A transaction that may have prepared effects in the group, which may be committed at any time.
 struct Undecided {
@@ -42,10 +38,8 @@ pub(super) struct UnappliedKeys {
     undecided_buckets: [u64; BUCKETS / 64],
     /// The last entry that changes a key of each bucket.
     written: Box<[Index]>,
-    commits: RecentCommits,
     spans: Vec<Span>,
-    /// The hashes of recent scripts, and whether each is confined to its keys.
-    scripts: [(u64, bool); SCRIPTS],
+    keys: WrittenKeys,
 }
 
 #[inline]
@@ -73,9 +67,8 @@ impl UnappliedKeys {
             undecided: undecided.collect(),
             undecided_buckets: Default::default(),
             written: vec![Index::ZERO; buckets_for(slots)].into(),
-            commits: RecentCommits::since(applied),
             spans: Vec::new(),
-            scripts: [(0, false); SCRIPTS],
+            keys: WrittenKeys::default(),
         });
         keys.on_applied(applied, databases);
         keys
@@ -90,16 +83,6 @@ impl UnappliedKeys {
         is_written && !planted!(UnappliedWriteIgnored)
             || self.undecided_buckets[bucket / 64] >> (bucket % 64) & 1 == 1
                 && !planted!(UndecidedKeyRead)
-    }
-
-    /// No transaction has written the key with this hash after the returned index, and up to `applied`.
-    #[inline]
-    pub fn last_transaction(&self, hash: u64, applied: Index) -> Index {
-        match applied <= self.last {
-            true => self.any.max(self.commits.last_of(std::iter::once(hash))),
-            // A snapshot has replaced entries that were never recorded.
-            false => applied,
-        }
     }
 
     #[inline]
@@ -155,47 +138,17 @@ impl UnappliedKeys {
         databases: &Databases,
     ) -> bool {
         let hash = |key: &[u8]| databases.keyspace(0).hash(key);
-        let (index, spec) = (self.last, command.command);
-        let is_small = args.len() <= *keys_left;
-        let is_confined =
-            matches!(spec.name, "EVAL" | "RF.EVAL") && self.is_confined(args, databases);
+        let (index, args_max) = (self.last, *keys_left);
+        let is_small = args.len() <= args_max;
         let mut write = |key: &[u8]| {
             *keys_left = keys_left.saturating_sub(1);
-            let place = self.place_of(hash(key));
-            self.written[place] = index;
+            self.written[hash(key) as usize & (self.written.len() - 1)] = index;
         };
-        let is_plain = matches!(spec.run, Run::Write(_));
-        match (command.single_key, spec.name) {
-            (Some(at), _) if is_plain && is_small => write(args.at(at)),
-            (Some(at), ASSEMBLE) => write(args.at(at)),
-            (_, UPLOAD | DISCARD) => {}
-            (_, name) if is_plain && is_small && names_its_keys(spec.spread, name) => {
-                for_each_key(spec, args, |at, _| write(args.at(at)));
+        match command.step {
+            Some(StepKind::Commit) if is_small && !changes_databases(args) => {
+                for_each_changed_key(args, write)
             }
-            _ if is_confined && is_small => {
-                _ = for_each_key(spec, args, |at, _| write(args.at(at)))
-            }
-            (_, "RF.EXEC" | "RF.EXECFREE") if is_small => {
-                return Items::new(*args).all(|item| match item.command() {
-                    Some((_, within, args)) => {
-                        matches!(within.command.run, Run::Read(_))
-                            || self.record_command(within, &args, keys_left, databases)
-                    }
-                    None => !matches!(item, Item::Command { .. }),
-                });
-            }
-            _ if matches!(command.step, Some(StepKind::Commit))
-                && is_small
-                && !changes_databases(args) =>
-            {
-                for_each_changed_key(args, write);
-                for_each_changed_key(args, |key| self.commits.note(hash(key), index));
-            }
-            _ if matches!(
-                command.step,
-                Some(StepKind::Stage | StepKind::Prepare | StepKind::Take)
-            ) =>
-            {
+            Some(StepKind::Stage | StepKind::Prepare | StepKind::Take) => {
                 let buckets = (is_small && !changes_databases(args)).then(|| {
                     let mut buckets = SmallVec::new();
                     for_each_changed_key(args, |key| buckets.push(bucket_of(hash(key))));
@@ -209,34 +162,16 @@ impl UnappliedKeys {
                 self.undecided.push(transaction);
             }
             // The keys of these are undecided until the transaction is finished.
-            _ if matches!(
-                command.step,
-                Some(StepKind::Finish | StepKind::Seal | StepKind::Resolve | StepKind::Forget)
-            ) => {}
-            _ if is_session_command(command) => {}
+            Some(StepKind::Finish | StepKind::Seal | StepKind::Resolve | StepKind::Forget) => {}
             // Keys that have expired, or are about to, are never read at a follower.
-            (_, "RF.SWEEP" | "RF.SWEEPFIELDS") => {}
-            _ => return false,
+            _ if matches!(command.command.name, "RF.SWEEP" | "RF.SWEEPFIELDS") => {}
+            _ => {
+                return self
+                    .keys
+                    .visit(command, args, args_max, databases, &mut write)
+            }
         }
         true
-    }
-
-    /// Whether a script can change only its declared keys. Reading its text takes longer than running it.
-    fn is_confined(&mut self, call: &Args, databases: &Databases) -> bool {
-        // Its text is in an entry that is not applied yet.
-        if script_digest(call).is_some_and(|it| databases.code(it).is_none()) {
-            return false;
-        }
-        let text = databases.keyspace(0).hash(call.get(1).unwrap_or_default());
-        let known = &mut self.scripts[text as usize % SCRIPTS];
-        if known.0 != text {
-            let whole = with_script(call, databases);
-            *known = (
-                text,
-                is_confined_to_its_keys(&whole.as_ref().map_or(*call, |it| it.as_args())),
-            );
-        }
-        known.1
     }
 
     /// Drops the transactions that are finished. No entry may be partly applied.
@@ -245,48 +180,12 @@ impl UnappliedKeys {
         if self.undecided.is_empty() {
             return;
         }
-        let is_finished =
-            |it: &mut Undecided| it.index <= applied && !databases.is_undecided(it.id);
-        for finished in self.undecided.extract_if(.., is_finished) {
-            match finished.buckets {
-                Some(buckets) => buckets
-                    .iter()
-                    .for_each(|it| self.commits.note((*it).into(), applied)),
-                None => self.any = self.any.max(applied),
-            }
-        }
+        (self.undecided).retain(|it| it.index > applied || databases.is_undecided(it.id));
         self.undecided_buckets = Default::default();
         for transaction in &self.undecided {
             add_buckets(&mut self.undecided_buckets, transaction);
         }
     }
-}
-
-/// Whether a write of several keys changes only the keys among its arguments, whatever its options.
-fn names_its_keys(spread: Spread, name: &str) -> bool {
-    const FIXED_KEYS: [&str; 20] = [
-        "RF.EVICT",
-        "RENAME",
-        "RENAMENX",
-        "COPY",
-        "MSETNX",
-        "SMOVE",
-        "LMOVE",
-        "LMOVEM",
-        "BLMOVE",
-        "RPOPLPUSH",
-        "BRPOPLPUSH",
-        "BLPOP",
-        "BRPOP",
-        "BZPOPMIN",
-        "BZPOPMAX",
-        "SUNIONSTORE",
-        "SINTERSTORE",
-        "SDIFFSTORE",
-        "ZRANGESTORE",
-        "PFMERGE",
-    ];
-    matches!(spread, Spread::ByKey(_)) || FIXED_KEYS.contains(&name)
 }
 
 fn add_buckets(bits: &mut [u64; BUCKETS / 64], transaction: &Undecided) {

@@ -49,8 +49,6 @@ pub struct TopologyCell {
     newest: Versioned<Topology>,
     /// The semantics version of `newest`.
     semantics: AtomicU16,
-    /// See [`Topology::is_fully_replicated`].
-    is_fully_replicated: AtomicBool,
     /// The version of the map if it has one group and no change is under way, or else 0.
     undivided_version: AtomicU32,
     /// See [`TopologyCell::map_version`].
@@ -105,16 +103,16 @@ impl TopologyCell {
         is_taken
     }
 
-    /// See [`Topology::is_fully_replicated`].
-    #[inline(always)]
-    pub(crate) fn is_fully_replicated(&self) -> bool {
-        self.is_fully_replicated.load(Ordering::Relaxed)
-    }
-
     /// Whether the map of this version is current and has one group, which is not being divided.
     #[inline]
     pub(crate) fn is_undivided_in(&self, map_version: MapVersion) -> bool {
         self.undivided_version.load(Ordering::Relaxed) == map_version.0
+    }
+
+    /// Whether the map of this version is current, and no change of it is announced.
+    #[inline]
+    pub(crate) fn is_settled_in(&self, map_version: MapVersion) -> bool {
+        self.next_version.load(Ordering::Relaxed) == map_version.0
     }
 
     /// Whether `topology` replaces `newest`. If so, applies its settings before any thread sees it.
@@ -143,8 +141,6 @@ impl TopologyCell {
         for (group, epoch) in topology.restart_epochs().pairs() {
             (self.restarts.entry(group)).store(epoch.0, Ordering::Release);
         }
-        self.is_fully_replicated
-            .store(topology.is_fully_replicated(), Ordering::Relaxed);
         let sole = topology
             .group_map()
             .filter(|it| it.sole().is_some() && !topology.is_regrouping());

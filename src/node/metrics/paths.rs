@@ -43,12 +43,10 @@ paths! {
     LocalKeys: "local_keys",
     /// A read-only script on copies from the local replicas.
     LocalScript: "local_script",
-    /// A read, or an MGET, at replicas on other nodes.
+    /// A read at any replica of its groups, with the others of its run.
     BatchedRead: "batched_read",
     /// A read that waits for its connection's forwarded writes at the local replica.
     AnchoredRead: "anchored_read",
-    /// An MGET that runs as one with those next to it in its pipeline.
-    MergedRead: "merged_read",
     /// A write that changes nothing, and is not logged.
     NoOpWrite: "noop_write",
     /// A write that a thread has prepared without the worker lock.
@@ -65,8 +63,8 @@ paths! {
     ReleasedReaders: "released_readers",
     /// A transaction that is sent to the leader of its hot key.
     Delegated: "delegated",
-    /// An MSET that waits for its locks at its first attempt.
-    QueuedMset: "queued_mset",
+    /// A transaction on many keys that waits for its locks at its first attempt.
+    Queued: "queued",
 }
 
 impl Path {

@@ -4,7 +4,7 @@
 use ringfort_cluster::GroupId;
 use ringfort_commands::internal::staged::is_stageable;
 use ringfort_commands::transactions::items::{Item, Items, UNCOUNTED};
-use ringfort_commands::{for_each_key, Spread};
+use ringfort_commands::{for_each_key, Merge, Spread};
 use ringfort_protocol::{Args, OwnedArgs};
 
 use super::spread::{split_and_join, split_shape};
@@ -26,20 +26,28 @@ pub(crate) fn split_exec(
     call.command.command.keys_within?;
     let (args, mut parts) = (&call.args, Vec::<(GroupId, OwnedArgs)>::new());
     let (mut items, mut sources) = (Items::new(*args), Vec::new());
-    let mut add = |group: GroupId, words: &mut dyn Iterator<Item = &[u8]>| {
+    let bytes = args.payload_bytes();
+    let part_of = |parts: &mut Vec<(GroupId, OwnedArgs)>, group: GroupId| {
         let found = parts.binary_search_by_key(&group, |part| part.0);
         if let Err(at) = found {
-            parts.insert(at, (group, OwnedArgs::with_capacity(16, 128)));
+            parts.insert(
+                at,
+                (group, OwnedArgs::with_capacity(args.len() / 4, bytes / 3)),
+            );
         }
         let (Ok(at) | Err(at)) = found;
-        parts[at].1.extend(words);
+        at
+    };
+    let mut add = |group: GroupId, words: &Args| {
+        let at = part_of(&mut parts, group);
+        parts[at].1.append(words);
     };
     loop {
         let first = items.position();
         let Some(item) = items.next() else { break };
-        let mut words = args.from(first).take(items.position() - first);
+        let words = args.part(first, items.position() - first)?;
         match item {
-            Item::Guard { key, .. } => add(group_of(args.at(key)), &mut words),
+            Item::Guard { key, .. } => add(group_of(args.at(key)), &words),
             Item::Known(reply) => sources.push(ReplySource::Known(reply.to_vec())),
             Item::Found { .. } => return None,
             Item::Command { .. } => {
@@ -47,20 +55,17 @@ pub(crate) fn split_exec(
                 let within =
                     Invocation::new(CommandLine::expecting(command, args), database, call.caller);
                 if let Some(group) = only_group(&within, &group_of) {
-                    add(group, &mut words);
+                    add(group, &words);
                     sources.push(ReplySource::Group(group));
                     continue;
                 }
-                let Spread::ByKey(merge) = command.command.spread else {
-                    return None;
-                };
-                let (first_key, step) = split_shape(&within);
-                if (args.len() - first_key) % step != 0 {
-                    return None;
-                }
+                let merge = merge_of(&within)?;
                 let (pieces, join) = split_and_join(&within, merge, &group_of);
                 for (number, (group, piece)) in pieces.iter().enumerate() {
-                    add_piece(&mut add, *group, database, &piece.as_args(), number == 0);
+                    add(
+                        *group,
+                        &item_of(database, &piece.as_args(), number == 0).as_args(),
+                    );
                 }
                 let groups = pieces.iter().map(|piece| piece.0).collect();
                 sources.push(ReplySource::Merged(join, groups));
@@ -72,21 +77,38 @@ pub(crate) fn split_exec(
     (!parts.is_empty()).then_some(ExecParts { parts, layout })
 }
 
-fn add_piece(
-    add: &mut impl FnMut(GroupId, &mut dyn Iterator<Item = &[u8]>),
-    group: GroupId,
-    database: u16,
-    piece: &Args,
-    is_counted: bool,
-) {
-    let numbers = [database.to_string(), piece.len().to_string()];
-    let head = (!is_counted).then_some(UNCOUNTED).into_iter();
-    let head = head.chain(numbers.iter().map(String::as_bytes));
-    add(group, &mut head.chain(piece.from(0)));
+fn item_of(database: u16, piece: &Args, is_counted: bool) -> OwnedArgs {
+    let mut item = OwnedArgs::with_capacity(3 + piece.len(), 16 + piece.payload_bytes());
+    item.extend((!is_counted).then_some(UNCOUNTED));
+    for number in [usize::from(database), piece.len()] {
+        item.extend([itoa::Buffer::new().format(number)]);
+    }
+    item.append(piece);
+    item
+}
+
+/// Whether each group can run its part of a command without the others' data.
+pub(crate) fn has_parts(call: &Invocation, group_of: impl Fn(&[u8]) -> GroupId) -> bool {
+    let has_keys = call.command.single_key.is_some();
+    has_keys || merge_of(call).is_some() || only_group(call, group_of).is_some()
+}
+
+/// How the replies of a command that splits by key are merged. `None` also if an argument is missing.
+fn merge_of(call: &Invocation) -> Option<Merge> {
+    let Spread::ByKey(merge) = call.command.command.spread else {
+        return None;
+    };
+    let (first_key, step) = split_shape(call);
+    (call.args.len() - first_key)
+        .is_multiple_of(step)
+        .then_some(merge)
 }
 
 /// The group of all keys of a command, if it has keys.
-fn only_group(call: &Invocation, group_of: impl Fn(&[u8]) -> GroupId) -> Option<GroupId> {
+pub(crate) fn only_group(
+    call: &Invocation,
+    group_of: impl Fn(&[u8]) -> GroupId,
+) -> Option<GroupId> {
     if let Some(at) = call.command.single_key {
         return call.args.get(at).map(group_of);
     }

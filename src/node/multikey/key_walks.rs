@@ -79,22 +79,22 @@ mod tests {
         for number in 0..20_000 {
             caller.send(worker, &["SET", &format!("key:{number}"), "v"]);
         }
-        worker.flush();
+        settle(worker);
         caller.heard(worker);
         caller.send(worker, &["SET", "last", "v"]);
         caller.send(worker, &["KEYS", "*[0-8t]"]);
-        caller.send(worker, &["DEL", "last"]);
-        worker.flush();
+        // The first try finds out the log indexes.
+        (0..2).for_each(|_| _ = worker.flush());
         assert!(!worker.cx.io.queues.key_walks.is_empty());
         assert_eq!(caller.heard(worker), "+OK ", "the rest comes in its order");
         other.send(worker, &["SET", "later:1", "v"]);
-        other.send(worker, &["DEL", "key:7"]);
-        worker.flush();
-        assert_eq!(other.heard(worker), "+OK :1 ", "others do not wait");
+        other.send(worker, &["DEL", "key:7", "last"]);
+        settle(worker);
+        assert_eq!(other.heard(worker), "+OK :2 ", "others do not wait");
         while super::step(worker) {}
         worker.flush();
         let heard = caller.heard(worker);
-        assert!(heard.starts_with("*18001 ") && heard.ends_with(" :1 "));
+        assert!(heard.starts_with("*18001 "));
         let has = |name: &str| heard.contains(&format!(" {name} "));
         assert!(has("last") && has("key:7") && !has("later:1") && !has("key:9"));
         alone.stop();
@@ -109,7 +109,7 @@ mod tests {
         for number in 0..5_000 {
             caller.send(worker, &["SET", &format!("key:{number}"), "v"]);
         }
-        worker.flush();
+        settle(worker);
         caller.heard(worker);
         caller.send(worker, &["KEYS", "*"]);
         worker.flush();

@@ -13,13 +13,13 @@ use ringfort_store::{hash_key, BegunLookup};
 use smallvec::SmallVec;
 
 use super::joined::Joined;
-use super::spread::{split_and_join, split_shape};
+use super::spread::{is_snapshot, split_and_join, split_shape};
 use super::{snapshot_reads, MultiKeyHost};
 use crate::context::{Context, Dispatcher};
 use crate::group::KeyToRead;
 use crate::metrics::paths::Path;
 use crate::offload::{self, large_reads, OffloadHost};
-use crate::reply::collector::{Collector, PartTargets, SnapshotRead, Tries};
+use crate::reply::collector::{Collector, PartTargets, SnapshotRead};
 use crate::reply::deferred::LargeRead;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::{ClientCall, Invocation};
@@ -78,7 +78,7 @@ pub(crate) fn prefetch(cx: &Context, database: u16, keys: &mut [KeyLookup], numb
 
 /// How the replies are merged, if all arguments are independent keys. MSET does not qualify: it is one atomic write.
 #[inline]
-fn independent_keys(invocation: &Invocation) -> Option<Merge> {
+pub(crate) fn independent_keys(invocation: &Invocation) -> Option<Merge> {
     let Spread::ByKey(merge) = invocation.command.command.spread else {
         return None;
     };
@@ -225,7 +225,7 @@ pub(super) fn run_in_batches(
     target: ReplyTo,
 ) {
     host.cx_mut().io.hold_next(&target);
-    split_into_batches(host, call, merge, target, Tries::default());
+    split_into_batches(host, call, merge, target, 0);
 }
 
 /// Splits the command and queues its parts. `tries` are the earlier ones of a snapshot read.
@@ -235,11 +235,11 @@ pub(super) fn split_into_batches<H: MultiKeyHost>(
     call: &Invocation,
     merge: Merge,
     target: ReplyTo,
-    tries: Tries,
+    tries: u8,
 ) {
     let cx = host.cx_mut();
     let map = cx.reader.map.clone();
-    let is_snapshot = snapshot_reads::applies_to(cx, call.command);
+    let is_snapshot = is_snapshot(call) && map.sole().is_none();
     let split = move |invocation: &Invocation, target: ReplyTo| {
         let (mut parts, join) = split_and_join(invocation, merge, |key| map.group_of_key(key));
         let (command, database) = (invocation.command, invocation.database);

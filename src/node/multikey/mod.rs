@@ -10,7 +10,6 @@ pub mod gathered;
 pub(crate) mod joined;
 pub mod key_walks;
 pub mod many_keys;
-pub(crate) mod merged_reads;
 pub(crate) mod own_slots;
 pub(crate) mod planner;
 pub(crate) mod random_key;
@@ -39,9 +38,6 @@ pub trait MultiKeyHost: OffloadHost {
     fn batched_commands(&mut self) -> &mut BatchedCommands;
 
     fn run_as_transaction(&mut self, invocation: &Invocation, target: ReplyTo);
-
-    /// Runs MGETs at any replicas. Their connection must have no earlier command in flight on their slots.
-    fn read_in_batches(&mut self, reads: merged_reads::MergedReads);
 
     /// Ends the turn, and runs `task` once this worker's earlier writes are applied.
     fn after_writes(&mut self, task: impl FnOnce(&mut Self) + Send + 'static);

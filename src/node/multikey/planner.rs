@@ -4,7 +4,7 @@
 use ringfort_cluster::{GroupId, GroupMap};
 use ringfort_commands::transactions::items::holds_scripts;
 use ringfort_commands::transactions::on_copies::may_read_more;
-use ringfort_commands::{for_each_key, Flags, Merge, Registered, Spread};
+use ringfort_commands::{for_each_key, Merge, Registered, Spread};
 
 use super::cost::has_many_keys;
 use super::{gather, many_keys, spread, MultiKeyHost};
@@ -18,10 +18,15 @@ use crate::request::target::ReplyTo;
 pub(crate) fn plan(cx: &Context, call: &Invocation) -> Plan {
     match call.command {
         command if !command.runs_on_groups => Plan::Node,
-        command if command.may_wait => Plan::Blocking,
+        command if command.may_wait && blocks(call) => Plan::Blocking,
         command if command.command.is_scripting() => Plan::Script,
         _ => plan_data(cx, call),
     }
+}
+
+/// XREAD and XREADGROUP do not without BLOCK.
+fn blocks(call: &Invocation) -> bool {
+    (call.command.command.waits).is_some_and(|it| it.is_wanted(&call.args))
 }
 
 /// Plans a command that is no script and does not block. One with thousands of keys is planned without looking at them.
@@ -72,17 +77,22 @@ pub(crate) fn by_map(map: &GroupMap, call: &Invocation) -> Plan {
 
 /// Plans a command whose keys are, or may be, in several groups.
 pub(crate) fn between_groups(cx: &Context, call: &Invocation) -> Plan {
-    let command = call.command.command;
-    // As a flush does, a delete has to pass a full log.
-    let frees_log = call.command.is_write && cx.log.write_error.is_some();
-    let is_indivisible = matches!(command.spread, Spread::ByKey(_))
-        && cx.order().forbids_parts()
-        && cx.turn.is_distributed
-        && !(call.caller.is_cluster || command.flags.has(Flags::INTERNAL) || frees_log);
+    // The parts of a write would take effect one by one.
+    let is_indivisible = matches!(call.command.command.spread, Spread::ByKey(_))
+        && call.command.is_write
+        && !call.caller.is_cluster
+        && !is_bookkeeping(call.command)
+        && cx.reader.fine_map.sole().is_none()
+        && !planted!(DeleteInParts);
     match can_be_split(call.command) && !is_indivisible {
         true => Plan::Split,
         false => Plan::Atomic,
     }
+}
+
+/// The commands with which WATCH begins. No client sees their parts.
+pub(crate) fn is_bookkeeping(command: &Registered) -> bool {
+    command.command.is_own() && command.command.stands_for.is_none()
 }
 
 /// MSET has a part for each group too, but they have to be applied atomically.

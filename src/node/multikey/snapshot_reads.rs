@@ -1,61 +1,76 @@
-//! MGET, EXISTS and XREAD over several groups, without locks, and without seeing half a transaction.
+//! Reads of several groups at their leaders, without locks (docs/design/order.md, "Runs that only read").
 //!
-//! Each part (RF.AFTER or RF.XAFTER) names a log index that its group had applied before the first part was
-//! sent. The leader answers only if no transaction has written the keys since that index. So any
-//! transaction that one part sees had committed before the read began. Its keys in the other groups
-//! were locked by then, and the other parts wait for it. If a leader refuses, the read is repeated
-//! with newer indexes, and finally runs as a transaction.
-//!
-//! A leader also refuses an index from before its term. That is no sign of contention, so the read
-//! gets more tries: a transaction would hold a copy of each value for every reader.
+//! Each part (RF.AFTER) names a log index that its group had applied before the first part was sent. The leader answers only if the
+//! keys are not locked, and have not changed since that index. So all parts show the instant at which the read began. If a leader
+//! refuses, the read is repeated with newer indexes, and finally runs as a transaction.
 
 use ringfort_cluster::GroupId;
-use ringfort_commands::streams::READ_AFTER;
+use ringfort_commands::internal::sessions::AFTER;
+use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::{Registered, Spread};
 use ringfort_protocol::OwnedArgs;
-use ringfort_store::canonical_int;
 
 use super::cost::has_many_keys;
+use super::exec_parts::split_exec;
 use super::spread::split_and_join;
 use super::{many_keys, stream_reads, MultiKeyHost};
+use crate::capability::Capability;
 use crate::context::Context;
-use crate::reply::collector::{Collector, Join, PartTargets, SnapshotRead, NEWER, WRITTEN};
+use crate::os::reached;
+use crate::reply::collector::{Collector, Join, PartTargets, SnapshotRead};
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
 
-/// A read runs as a transaction after this many tries that met one, or this many tries in all.
-const CONFLICTS_MAX: u8 = 2;
-const TRIES_MAX: u8 = 8;
-
-/// Whether a command that is split across groups has to run this way.
-#[inline]
-pub(crate) fn applies_to(cx: &Context, command: &Registered) -> bool {
-    cx.turn.is_distributed && is_covered(command)
-}
-
-fn is_covered(command: &Registered) -> bool {
-    matches!(command.command.name, "MGET" | "EXISTS") && !planted!(ReadSeesHalf)
-}
+/// A read runs as a transaction after this many tries. The first may only have found out the indexes.
+const TRIES_MAX: u8 = 4;
 
 /// Whether a command is a part of such a read.
 pub(crate) fn is_part(command: &Registered) -> bool {
-    matches!(command.command.name, "RF.AFTER" | READ_AFTER)
+    command.command.name == AFTER
 }
 
+/// `call` is an RF.EXECREAD whose commands split by group, or a read with a part for each key, stream or group.
 pub(crate) fn start(host: &mut impl MultiKeyHost, call: &Invocation, target: ReplyTo) {
-    send(
-        host,
-        SnapshotRead::new(Forwarded::new(call, GroupId(0), target)),
-    );
+    let is_known = matches!(call.command.command.name, "MGET" | "EXISTS");
+    match is_known || host.cx().has(Capability::ORDERED_RUNS) {
+        true => send(
+            host,
+            SnapshotRead::new(Forwarded::new(call, GroupId(0), target)),
+        ),
+        false => run_locked(host, call, target),
+    }
 }
 
 fn send(host: &mut impl MultiKeyHost, read: SnapshotRead) {
     let (call, cx) = (read.request.invocation(), host.cx_mut());
     let (mut parts, join) = match call.command.command.spread {
+        Spread::ByKey(merge) if has_many_keys(&call) => {
+            return many_keys::split_into_batches(
+                host,
+                &call,
+                merge,
+                read.request.target,
+                read.tries,
+            );
+        }
         Spread::ByKey(merge) => split_and_join(&call, merge, |key| cx.group_of(key)),
-        _ => stream_reads::split(cx, &call),
+        Spread::EachStream => stream_reads::split(cx, &call),
+        Spread::Everywhere(merge) => {
+            let part = |group: &GroupId| (*group, OwnedArgs::copy_of(&call.args));
+            (
+                cx.reader.map.serving().iter().map(part).collect(),
+                Join::Merge(merge),
+            )
+        }
+        _ => {
+            let Some(mut split) = split_exec(&call, |key| cx.group_of(key)) else {
+                return host.run_as_transaction(&call, read.request.target);
+            };
+            (split.parts.iter_mut()).for_each(|it| it.1.extend_front([call.args.at(0)]));
+            (split.parts, Join::Exec(Box::new(split.layout)))
+        }
     };
     let database = call.database;
     let targets = wrap(cx, read, &mut parts, join);
@@ -84,15 +99,7 @@ pub(super) fn wrap(
         let index = local
             .max(cx.io.seen_indexes.get(group).copied())
             .unwrap_or(0);
-        let mut digits = itoa::Buffer::new();
-        let index = digits.format(index).as_bytes();
-        match join {
-            Join::Streams(_) => {
-                let key = stream_reads::key_of(args).to_vec();
-                args.extend_front([READ_AFTER.as_bytes(), index, &key]);
-            }
-            _ => args.extend_front([b"RF.AFTER", index]),
-        }
+        args.extend_front([AFTER, itoa::Buffer::new().format(index)]);
     }
     let target = read.request.target;
     let mut collector = Collector::new(target, join, false, parts.len());
@@ -112,53 +119,45 @@ pub(crate) fn repeat(host: &mut impl MultiKeyHost) {
 fn repeat_all(host: &mut impl MultiKeyHost) {
     for mut read in std::mem::take(&mut host.cx_mut().io.queues.refused_reads) {
         host.cx_mut().io.seen_indexes.extend(read.newer.drain(..));
-        read.tries.all += 1;
-        read.tries.conflicts += u8::from(std::mem::take(&mut read.has_conflict));
-        let (call, target) = (read.request.invocation(), read.request.target);
-        let may_try = read.tries.all < TRIES_MAX && read.tries.conflicts < CONFLICTS_MAX;
-        match call.command.command.spread {
-            _ if may_try && !has_many_keys(&call) => send(host, read),
-            Spread::ByKey(merge) if may_try => {
-                many_keys::split_into_batches(host, &call, merge, target, read.tries);
-            }
-            Spread::EachStream => stream_reads::run_locked(host, &call, target),
-            _ => host.run_as_transaction(&call, target),
+        read.tries += 1;
+        reached("reads repeated at the leaders", 1);
+        match read.tries < TRIES_MAX {
+            true => send(host, read),
+            false => run_locked(host, &read.request.invocation(), read.request.target),
         }
     }
     host.cx_mut().flush_wanted = true;
 }
 
-/// At the leader, once the keys of an RF.AFTER are not locked: the read to run, or None if the call
-/// was refused.
-#[cold]
-pub(crate) fn unwrap<'a>(
-    cx: &mut Context,
-    call: &Invocation<'a>,
-    place: usize,
-    target: ReplyTo,
-) -> Option<Invocation<'a>> {
-    let (rest, group) = (call.args.tail().tail(), &cx.groups[place]);
-    let (line, keys) = match call.command.command.name {
-        READ_AFTER => {
-            let is_xread = |it: &CommandLine<_>| it.command.command.name == "XREAD";
-            let line = CommandLine::resolve(rest.tail()).filter(is_xread);
-            (line, rest.from(0).take(1))
+fn run_locked(host: &mut impl MultiKeyHost, call: &Invocation, target: ReplyTo) {
+    let mut packing = Packing::default();
+    match call.command.command.spread {
+        Spread::EachStream => return stream_reads::run_locked(host, call, target),
+        Spread::Everywhere(_) => packing.command_on_copies(call.database, call.command, &call.args),
+        // Its parts return only what was asked for, where copies would have whole values.
+        Spread::ByKey(_) if !has_many_keys(call) => {
+            packing.command(call.database, call.command, call.args.from(0))
         }
-        _ => {
-            let line = CommandLine::resolve(rest).filter(|it| is_covered(it.command));
-            (line, rest.from(1).take(usize::MAX))
-        }
-    };
-    let Some((line, index)) = line.zip(canonical_int(call.args.at(1))) else {
-        cx.complete_error(target, "ERR invalid read from another node");
-        return None;
-    };
-    if group.is_unwritten_since(index as u64, keys) {
-        return Some(Invocation { line, ..*call });
+        _ => return host.run_as_transaction(call, target),
     }
-    let is_conflict = group.knows_commits_since(index as u64);
-    let cause = if is_conflict { WRITTEN } else { "" };
-    let refusal = format!("{NEWER}{} {}{cause}\r\n", group.id, group.applied().0 .0);
-    cx.io.complete(target, refusal.as_bytes());
-    None
+    run_packed(host, packing, target, move |cx, reply| {
+        (cx.io).complete(target, reply.strip_prefix(b"*1\r\n").unwrap_or(reply));
+    });
+}
+
+/// Runs commands as a transaction with the options of `target`. `then` gets its reply.
+pub(super) fn run_packed(
+    host: &mut impl MultiKeyHost,
+    mut packing: Packing,
+    target: ReplyTo,
+    then: impl FnOnce(&mut Context, &[u8]) + Send + 'static,
+) {
+    let packed = packing.take(true).expect("it has commands");
+    let line = CommandLine::of(packed.args);
+    let callback = host.call_back_later(move |host, reply| then(host.cx_mut(), &reply));
+    host.cx_mut().io.pass_outline_to(&callback);
+    let waiter = callback.waiter;
+    let target = ReplyTo { waiter, ..target };
+    let exec = Invocation::for_reply(&target, line.borrowed(), packed.database);
+    host.run_as_transaction(&exec, target);
 }

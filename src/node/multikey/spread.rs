@@ -37,12 +37,15 @@ pub(crate) fn in_parts(host: &mut impl MultiKeyHost, call: &Invocation, target: 
         Spread::ByKey(merge) if many_keys::needs_batches(call) => {
             many_keys::run_in_batches(host, call, merge, target);
         }
-        Spread::ByKey(_) if snapshot_reads::applies_to(host.cx(), call.command) => {
-            snapshot_reads::start(host, call, target);
-        }
+        Spread::ByKey(_) if is_snapshot(call) => snapshot_reads::start(host, call, target),
         Spread::ByKey(merge) => by_key(host, call, merge, target),
         _ => super::stream_reads::run(host, call, target),
     }
+}
+
+/// Whether the parts of a command have to show one instant.
+pub(super) fn is_snapshot(call: &Invocation) -> bool {
+    !call.command.is_write && !super::planner::is_bookkeeping(call.command)
 }
 
 /// Sends each group the command with only that group's keys.
@@ -117,6 +120,10 @@ pub(crate) fn everywhere(host: &mut impl MultiKeyHost, call: &ClientCall, merge:
         return scratch::run_without_keys(host, call);
     }
     let (reader, invocation) = (&host.cx().reader, &call.invocation);
+    if matches!(invocation.command.command.name, "DBSIZE" | "KEYS") && groups.len() > 1 {
+        let target = host.cx_mut().io.target_of(call);
+        return snapshot_reads::start(host, invocation, target);
+    }
     if reader.next_map.has_join_since(reader.map.version())
         && invocation.command.command.name != "SWAPDB"
     {

@@ -9,7 +9,7 @@ use ringfort_protocol::OwnedArgs;
 use super::spread::send_parts;
 use super::{snapshot_reads, MultiKeyHost};
 use crate::capability::Capability;
-use crate::context::{Context, Dispatcher};
+use crate::context::Context;
 use crate::reply::collector::{Collector, Join};
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
@@ -18,19 +18,13 @@ use crate::request::target::ReplyTo;
 
 /// Carries out `Plan::Split`. It may take several rounds.
 pub(super) fn run(host: &mut impl MultiKeyHost, call: &Invocation, target: ReplyTo) {
-    let cx = host.cx();
     match call.command.is_write {
-        _ if !cx.has(Capability::CHECKED_STREAM_READS) => send_each(host, call, target),
-        true => check_and_deliver(host, call, target),
-        false if cx.turn.is_distributed => snapshot_reads::start(host, call, target),
-        false => send_each(host, call, target),
+        true if host.cx().has(Capability::CHECKED_STREAM_READS) => {
+            check_and_deliver(host, call, target)
+        }
+        true => run_locked(host, call, target),
+        false => snapshot_reads::start(host, call, target),
     }
-}
-
-/// Reads the streams independently of each other, in one round.
-pub(crate) fn send_each(host: &mut impl Dispatcher, call: &Invocation, target: ReplyTo) {
-    let (parts, join) = split(host.cx(), call);
-    send_parts(host, call, parts, join, target);
 }
 
 /// One call for each stream.
@@ -41,47 +35,43 @@ pub(super) fn split(cx: &Context, call: &Invocation) -> (Vec<(GroupId, OwnedArgs
 }
 
 /// The stream of a part.
-pub(super) fn key_of(part: &OwnedArgs) -> &[u8] {
+fn key_of(part: &OwnedArgs) -> &[u8] {
     let args = part.as_args();
     args.at(args.len() - 2)
 }
 
 /// XREADGROUP delivers nothing if a stream lacks the consumer group. A delivery cannot be taken back, so all are checked first.
-fn check_and_deliver<H: Dispatcher>(host: &mut H, call: &Invocation, target: ReplyTo) {
+fn check_and_deliver<H: MultiKeyHost>(host: &mut H, call: &Invocation, target: ReplyTo) {
     let checks = streams::group_checks(&call.args);
     let Some(line) = checks.first().cloned().map(CommandLine::of) else {
-        return send_each(host, call, target);
+        return run_locked(host, call, target);
     };
     let group_of = |check: &OwnedArgs| host.cx().group_of(check.as_args().at(1));
     let parts = checks.into_iter().map(|it| (group_of(&it), it)).collect();
     let request = Forwarded::new(call, GroupId(0), target);
     let checked = host.call_back_later(move |host: &mut H, reply| match reply.starts_with(b"-") {
         true => host.cx_mut().io.complete(request.target, &reply),
-        false => send_each(host, &request.invocation(), request.target),
+        false => run_locked(host, &request.invocation(), request.target),
     });
     let check = Invocation::for_reply(&checked, line.borrowed(), call.database);
     send_parts(host, &check, parts, Join::Merge(Merge::Ok), checked);
 }
 
-/// Runs an XREAD under locks, as a transaction of its parts. As one command it would need copies of the whole streams.
+/// Runs the command under locks, as a transaction of its parts. As one command it would need copies of the whole streams.
 pub(super) fn run_locked(host: &mut impl MultiKeyHost, call: &Invocation, target: ReplyTo) {
     let ((parts, join), mut packing) = (split(host.cx(), call), Packing::default());
     for (_, part) in &parts {
         packing.command(call.database, call.command, part.as_args().from(0));
     }
-    let line = CommandLine::of(packing.take(true).expect("it has streams").args);
-    let callback = host.call_back_later(move |host, reply| {
-        let Some(parts) = elements(&reply).filter(|it| !it.is_empty()) else {
-            return host.cx_mut().io.complete(target, &reply);
+    let is_write = call.command.is_write;
+    snapshot_reads::run_packed(host, packing, target, move |cx, reply| {
+        let Some(parts) = elements(reply).filter(|it| !it.is_empty()) else {
+            return cx.io.complete(target, reply);
         };
-        let mut whole = Collector::new(target, join, false, parts.len());
+        let mut whole = Collector::new(target, join, is_write, parts.len());
         (0..)
             .zip(parts)
             .for_each(|(at, part)| _ = whole.add(at, part));
-        host.cx_mut().io.complete(target, &whole.finish());
+        cx.io.complete(target, &whole.finish());
     });
-    let waiter = callback.waiter;
-    let target = ReplyTo { waiter, ..target };
-    let exec = Invocation::for_reply(&target, line.borrowed(), call.database);
-    host.run_as_transaction(&exec, target);
 }

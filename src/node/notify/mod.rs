@@ -12,6 +12,7 @@ mod prefixes;
 pub(crate) mod pubsub;
 pub mod tracking;
 pub(crate) mod wire;
+pub(crate) mod worker_marks;
 
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
@@ -46,6 +47,7 @@ pub struct Notifier {
     pub pubsub: PubSub,
     pub caches: Caches,
     pub gaps: Gaps,
+    pub(crate) marks: worker_marks::WorkerMarks,
     /// Set while the node lacks its metadata lease.
     pub(crate) held: Option<held::HeldMessages>,
     // Shared with the other workers.
@@ -290,20 +292,34 @@ pub fn on_disconnect(worker: &mut impl NotifyHost, client: u64) {
     run_actions(worker);
 }
 
+/// What is known about a command that is about to be answered.
+#[derive(Default)]
+pub(crate) struct Answered {
+    pub needs_barrier: bool,
+    pub is_publish: bool,
+}
+
 /// Answers a connection or server command. The reply waits for the other nodes if the command has
-/// subscribed or enabled tracking, or if it `needs_barrier`. Later messages are sent after it.
+/// published, subscribed or enabled tracking, or if it `needs_barrier`. Later messages are sent after it.
 pub(crate) fn answer(
     worker: &mut impl NotifyHost,
     session: &Session,
     conn: &OpenConn,
     wanted: bool,
     reply: &[u8],
-    needs_barrier: bool,
+    Answered {
+        needs_barrier,
+        is_publish,
+    }: Answered,
 ) {
     let (notifier, links) = worker.notifier();
     let subscriber = (notifier.pubsub.has_new_subscriber.take()).then_some(session.id);
-    let is_news = notifier.pubsub.has_new_receiver.take() | notifier.caches.has_new_client.take();
-    if (needs_barrier || is_news || subscriber.is_some()) && !links.nodes().is_empty() {
+    let needs_barrier = notifier.caches.has_new_client.take() || needs_barrier;
+    if notifier.pubsub.has_sent.take() && is_publish {
+        let target = links.cx.io.target(conn, Caller::of(session), wanted);
+        notifier.pubsub.unconfirmed.push((target, reply.to_vec()));
+        links.cx.flush_wanted = true;
+    } else if (needs_barrier || subscriber.is_some()) && !links.nodes().is_empty() {
         let target = links.cx.io.target(conn, Caller::of(session), wanted);
         confirm_after_barrier(worker, target, reply.to_vec(), subscriber);
     } else {
@@ -312,6 +328,36 @@ pub(crate) fn answer(
     if session.subscribed.is_any() {
         worker.cx_mut().io.outbox(conn).hold_messages();
     }
+}
+
+/// Answers this turn's calls of PUBLISH once their messages are in the subscribers' output buffers. They share one barrier.
+#[cold]
+pub(crate) fn confirm_messages<H: NotifyHost>(worker: &mut H) {
+    let (notifier, mut links) = worker.notifier();
+    let (replies, mut nodes) = (
+        std::mem::take(&mut notifier.pubsub.unconfirmed),
+        notifier.pubsub.sent_to.take(),
+    );
+    nodes.retain(|it| !links.cx.shared.impairments.is_silent(*it) && links.to(*it).is_some());
+    let confirm = move |worker: &mut H| {
+        worker_marks::after_workers(worker, move |worker| {
+            let cx = worker.cx_mut();
+            replies.iter().for_each(|it| cx.io.complete(it.0, &it.1));
+            cx.flush_wanted = true;
+        })
+    };
+    if nodes.is_empty() {
+        return confirm(worker);
+    }
+    let target = worker.call_back_later(|worker, _| confirm(worker));
+    let (notifier, links) = worker.notifier();
+    (notifier.pubsub).confirm_after_barrier(
+        nodes,
+        (target, Vec::new()),
+        None,
+        links.cx.monotonic(),
+    );
+    run_actions(worker);
 }
 
 /// Completes a CLIENT TRACKING whose REDIRECT names a client of another node.
@@ -324,7 +370,7 @@ pub fn track_through(
     let caches = &mut worker.notifier().0.caches;
     caches.add_relay(session.id, relay);
     caches.track(session);
-    answer(worker, session, conn, true, b"+OK\r\n", false);
+    answer(worker, session, conn, true, b"+OK\r\n", Answered::default());
     run_actions(worker);
 }
 
@@ -449,7 +495,7 @@ pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes:
                 event_setting,
                 ..
             },
-            mut links,
+            links,
         ) = worker.notifier();
         let shared = &links.cx.shared;
         match wire::take(&mut bytes) {
@@ -501,12 +547,7 @@ pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes:
                 worker.task_everywhere(|there| disconnect_subscribers(there, &Gap::All));
             }
             Some(NotifyRecord::Barrier(id)) => {
-                let quiet_us = interests.activity.quiet_us(links.cx.monotonic());
-                let ack = match links.cx.has(Capability::PUBLISH_TIMES) {
-                    true => NotifyRecord::TimedAck { id, quiet_us },
-                    false => NotifyRecord::BarrierAck(id),
-                };
-                send(&mut links, node, &ack);
+                worker_marks::after_workers(worker, move |it| acknowledge(it, node, id))
             }
             Some(NotifyRecord::BarrierAck(id)) => {
                 let quiet_us = 0;
@@ -526,6 +567,16 @@ pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes:
     report_gap(worker, Receiver::Node(node));
     run_actions(worker);
     is_valid
+}
+
+fn acknowledge(worker: &mut impl NotifyHost, node: NodeId, id: u64) {
+    let (notifier, mut links) = worker.notifier();
+    let quiet_us = notifier.interests.activity.quiet_us(links.cx.monotonic());
+    let ack = match links.cx.has(Capability::PUBLISH_TIMES) {
+        true => NotifyRecord::TimedAck { id, quiet_us },
+        false => NotifyRecord::BarrierAck(id),
+    };
+    send(&mut links, node, &ack);
 }
 
 /// Joins the consecutive keys of one reader.

@@ -4,14 +4,13 @@
 //!
 //! Each worker announces its subscriptions in order over its own links, and resends all of them
 //! after a reconnect. SUBSCRIBE is answered once the reachable nodes have acknowledged a barrier,
-//! so every later message arrives, whichever node publishes it. A publisher's messages take one
-//! path and keep their order. Delivery is at most once, and a subscriber that may have missed a
+//! so every later message arrives, whichever node publishes it. PUBLISH is answered after a barrier
+//! at the nodes that get its message, so acknowledged messages keep their order. Delivery is at most once, and a subscriber that may have missed a
 //! message is disconnected:
 //!
 //! - if a node dropped the message, or published while it did not know all subscriptions (`gaps.rs`);
 //! - if a node acknowledges the subscription only after its confirmation, and has published since;
-//! - if a node vanishes that has sent messages here. A worker's first PUBLISH for a node waits for
-//!   a barrier, so that the node knows of it.
+//! - if a node vanishes that has sent messages here.
 //!
 //! [`PubSub`] does no I/O; it emits [`PubsubAction`]s.
 
@@ -44,7 +43,7 @@ use interests::{Interests, Scope, SubscribedWorker};
 use subscribers::{Reserved, Subscribers};
 
 /// How long a confirmation waits for other nodes.
-const BARRIER_TIMEOUT_US: u64 = 900_000;
+pub(super) const BARRIER_TIMEOUT_US: u64 = 900_000;
 /// What a message counts towards a worker's inbox limit in addition to its text.
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
@@ -125,10 +124,12 @@ pub struct PubSub {
     pub(super) has_new_subscriber: Cell<bool>,
     /// Otherwise no subscriber can have missed a message of this worker.
     pub(super) has_published: Cell<bool>,
-    /// The nodes to which it has sent messages on the current links.
-    sent_to: RefCell<Vec<NodeId>>,
-    /// The current command has added one, so its reply must wait for a barrier.
-    pub(super) has_new_receiver: Cell<bool>,
+    /// The nodes to which it has sent messages in this turn.
+    pub(super) sent_to: RefCell<Vec<NodeId>>,
+    /// The current command's message has to travel to another worker or node, so its reply must wait.
+    pub(super) has_sent: Cell<bool>,
+    /// Those replies of this turn.
+    pub(super) unconfirmed: Vec<Confirmation>,
     /// The workers of other nodes that have sent messages on their current links.
     pub(super) heard_from: Vec<PeerWorker>,
     barriers_sent: u64,
@@ -145,7 +146,8 @@ impl PubSub {
             has_new_subscriber: Cell::new(false),
             has_published: Cell::new(false),
             sent_to: RefCell::default(),
-            has_new_receiver: Cell::new(false),
+            has_sent: Cell::new(false),
+            unconfirmed: Vec::new(),
             heard_from: Vec::new(),
             barriers_sent: 0,
             confirmations: Confirmations::default(),
@@ -363,7 +365,6 @@ impl PubSub {
 
     /// Stops waiting for a node's acks, which may be lost. It reports a gap when it is back.
     pub(super) fn on_node_lost(&mut self, node: NodeId) {
-        self.sent_to.get_mut().retain(|it| *it != node);
         for reply in self.confirmations.ack_all(node) {
             self.act(PubsubAction::Confirm(reply));
         }
@@ -387,17 +388,25 @@ impl PubSub {
             for &node in &to.nodes {
                 if !self.sent_to.borrow().contains(&node) {
                     self.sent_to.borrow_mut().push(node);
-                    self.has_new_receiver.set(true);
                 }
                 self.act(PubsubAction::ToNode(node, published.clone()));
             }
             self.send_to_workers(&to.workers, &published);
+            let travels = !to.nodes.is_empty() || to.workers.iter().any(|it| *it != self.worker);
+            self.has_sent
+                .set(travels && !planted!(PublishAnsweredEarly));
         }
         let here = to.here - self.subscribers.borrow().hidden_receivers(topic, channel);
         match reach {
             ClientReach::Cluster => here + to.elsewhere,
             ClientReach::Node | ClientReach::ReplicaPort => here,
         }
+    }
+
+    /// Whether replies to PUBLISH wait for the end of the turn.
+    #[inline]
+    pub fn has_unconfirmed(&self) -> bool {
+        !self.unconfirmed.is_empty()
     }
 
     /// Delivers another node's message to this node's subscribers only.

@@ -122,7 +122,8 @@ mod tests {
         caller.heard(worker);
         caller.send(worker, &["ZREMRANGEBYRANK", &here, "0", "9999"]);
         caller.send(worker, &["ZCARD", &here]);
-        caller.send(worker, &["SCAN", "0", "COUNT", "100"]);
+        let mut scanner = FakeClient::of(worker);
+        scanner.send(worker, &["SCAN", "0", "COUNT", "100"]);
         worker.flush_in_rounds();
         assert!(worker.offload.is_behind(&worker.cx) && !worker.cx.log.is_writing_async());
         reader.send(worker, &["ZCARD", &here]);
@@ -134,9 +135,10 @@ mod tests {
         while !heard.ends_with(&format!(" {there} ")) && !heard.ends_with(&format!(" {here} ")) {
             worker.receive();
             worker.flush_in_rounds();
-            heard += &caller.heard(worker);
+            heard += &scanner.heard(worker);
         }
-        assert!(heard.starts_with(":10000 :2000 *2 "), "{heard}");
+        assert!(heard.starts_with("*2 "), "{heard}");
+        assert_eq!(caller.heard(worker), ":10000 :2000 ");
         // An explicit flush returns with everything applied.
         writer.send(worker, &["ZPOPMIN", &here, "10000"]);
         worker.flush_in_rounds();

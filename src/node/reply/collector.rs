@@ -28,9 +28,12 @@ pub enum Join {
     Each,
     /// The streams that have entries (XREAD). The number is MAXCOUNT, which limits the entries of all streams together.
     Streams(Option<usize>),
+    /// The replies of a packed transaction that only reads.
+    Exec(Box<ExecLayout>),
 }
 
 /// How the replies of a transaction's groups make up that of EXEC.
+#[derive(PartialEq, Eq)]
 pub struct ExecLayout {
     /// The group of each part, in ascending order.
     pub groups: SmallVec<[GroupId; 8]>,
@@ -38,6 +41,7 @@ pub struct ExecLayout {
     pub sources: Vec<ReplySource>,
 }
 
+#[derive(PartialEq, Eq)]
 pub enum ReplySource {
     Known(Vec<u8>),
     /// The next reply of this group.
@@ -80,43 +84,30 @@ impl ExecLayout {
 
 /// Begins a leader's refusal of an RF.AFTER. Its group and its applied index follow.
 pub const NEWER: &str = "-RF.NEWER ";
-/// Ends the refusal if a transaction has written the keys, as opposed to a change of leader.
-pub const WRITTEN: &str = " written";
 
-/// An MGET or EXISTS that is repeated if a leader refuses a part (`multikey/snapshot_reads.rs`).
+/// A read that is repeated if a leader refuses a part (`multikey/snapshot_reads.rs`).
 pub struct SnapshotRead {
     /// Its `group` is unused.
     pub request: Forwarded,
-    pub tries: Tries,
-    /// Whether this try has met a transaction.
-    pub has_conflict: bool,
+    /// The number of its earlier tries.
+    pub tries: u8,
     /// The groups that have refused, with their indexes.
     pub newer: Vec<(GroupId, u64)>,
-}
-
-/// The earlier tries of a read.
-#[derive(Clone, Copy, Default)]
-pub struct Tries {
-    pub all: u8,
-    /// Those that have met a transaction.
-    pub conflicts: u8,
 }
 
 impl SnapshotRead {
     pub fn new(request: Forwarded) -> Self {
         Self {
             request,
-            tries: Tries::default(),
-            has_conflict: false,
+            tries: 0,
             newer: Vec::new(),
         }
     }
 
     fn note(&mut self, reply: &[u8]) -> Option<()> {
         let text = std::str::from_utf8(reply.strip_prefix(NEWER.as_bytes())?).ok()?;
-        let written = text.trim_end().strip_suffix(WRITTEN);
-        self.has_conflict |= written.is_some();
-        let (group, index) = written.unwrap_or(text.trim_end()).split_once(' ')?;
+        let mut words = text.split_ascii_whitespace();
+        let (group, index) = (words.next()?, words.next()?);
         self.newer
             .push((GroupId(group.parse().ok()?), index.parse().ok()?));
         Some(())
@@ -361,6 +352,7 @@ fn join(how: &Join, parts: &[&[u8]], proto: Proto) -> Option<Vec<u8>> {
             }
             found.iter().for_each(|stream| reply.raw(stream));
         }
+        Join::Exec(layout) => return layout.join(&parts().collect::<Vec<_>>(), proto),
         Join::Each => {
             reply.array(parts().count());
             parts().for_each(|part| reply.bulk(part));

@@ -11,7 +11,7 @@ mod outlines;
 mod reply_buffers;
 mod slow_routing;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use ringfort_cluster::{GroupId, MapVersion};
@@ -27,7 +27,6 @@ use super::held::HeldReads;
 use super::limits::ReplyLimits;
 use super::outbox::Outbox;
 use super::pieces::WaitingReply;
-use super::sequencer::Order;
 use crate::clients::{Client, ConnTable, OpenConn};
 use crate::metrics::slowlog::{Slow, TimedCommand};
 use crate::metrics::stats::WorkerStats;
@@ -58,15 +57,17 @@ pub struct ReplyRouter {
     pub worker: u16,
     /// The version of the worker's group map.
     pub(crate) map_version: MapVersion,
-    /// One group has all keys, and no division is announced. All commands of a connection then keep their order.
+    /// One group has all keys, and no division is announced.
     pub(crate) is_one_group: bool,
     pub(crate) connections: ConnTable<Connection>,
     /// Client replies that go to a blocked command instead, with that command's number.
     redirected: BTreeMap<(ConnKey, u64), u64>,
     /// Addresses and names of clients that closed with a command in flight, newest first.
     departed: VecDeque<(ConnKey, String, Vec<u8>)>,
-    /// The connections with deferred commands, open or closed.
-    deferring: BTreeSet<ConnKey>,
+    /// Includes the connections with deferred commands, open or closed.
+    deferring: Vec<ConnKey>,
+    /// The weight of those commands. It falls only once per turn.
+    pub(crate) deferred_weight: usize,
     /// The closed ones among them.
     lingering: BTreeMap<ConnKey, Outbox>,
     /// A log index that each of these groups is known to have applied.
@@ -118,7 +119,9 @@ pub struct Queues {
     pub(crate) step_replies: Vec<StepReply>,
     /// Slow steps by transaction number. Each precedes its reply in `step_replies`.
     pub(crate) slow_steps: Vec<(u32, TimedCommand)>,
-    /// Reads that may have seen half a transaction.
+    /// Replies to [`Waiter::Run`].
+    pub(crate) run_replies: Vec<(ConnKey, Vec<u8>)>,
+    /// Reads that may not have seen one instant.
     pub(crate) refused_reads: Vec<SnapshotRead>,
     /// Blocked commands, each with a group that may have data for it, and the reply of its probe.
     pub(crate) wakeups: Vec<(u64, GroupId, Vec<u8>)>,
@@ -188,7 +191,8 @@ impl ReplyRouter {
             connections: ConnTable::new(),
             redirected: BTreeMap::new(),
             departed: VecDeque::new(),
-            deferring: BTreeSet::new(),
+            deferring: Vec::new(),
+            deferred_weight: 0,
             lingering: BTreeMap::new(),
             seen_indexes: BTreeMap::new(),
             buffers: ReplyBuffers::default(),
@@ -277,7 +281,7 @@ impl ReplyRouter {
             target.worker == self.worker
                 && (self.outbox_of(conn)).is_some_and(|it| it.first_unanswered() == seq.0)
         };
-        target.waiter.is_one_group() && !target.waiter.client().is_some_and(is_first)
+        target.waiter.follows() && !target.waiter.client().is_some_and(is_first)
     }
 
     /// Who waits for a command, or for the one of which it is a part, as far as this worker knows.
@@ -387,13 +391,15 @@ impl ReplyRouter {
     /// Reserves the next reply position of a connection.
     #[inline(always)]
     pub fn target(&mut self, conn: &OpenConn, caller: Caller, wanted: bool) -> ReplyTo {
-        let seq = self.outbox(conn).reserve(wanted);
+        let outbox = self.outbox(conn);
+        let (follows, seq) = (outbox.is_waiting(), outbox.reserve(wanted));
         let ConnKey { place: conn, uses } = conn.key();
         let waiter = Waiter::Client {
             conn,
             uses,
             seq,
             is_one_group: self.is_one_group,
+            follows,
         };
         ReplyTo::new(self.worker, waiter, caller)
     }
@@ -434,11 +440,10 @@ impl ReplyRouter {
         }
     }
 
-    /// See [`Sequencer::note_division`](super::sequencer::Sequencer::note_division).
-    pub(crate) fn note_division(&mut self, order: Order) {
-        for Connection { outbox, .. } in self.connections.values_mut() {
-            outbox.sequencer.note_division(order, outbox.replies());
-        }
+    /// See [`Sequencer::forget_lanes`](super::sequencer::Sequencer::forget_lanes).
+    pub(crate) fn forget_lanes(&mut self) {
+        let open = self.connections.values_mut().map(|it| &mut it.outbox);
+        (open.chain(self.lingering.values_mut())).for_each(|it| it.sequencer.forget_lanes());
     }
 
     /// The connections with commands in flight, each with the number of its next one.
@@ -528,6 +533,9 @@ impl ReplyRouter {
             ) => {
                 self.queues.remote_replies.push((caller, request, reply));
             }
+            (Waiter::Run(conn), WaitingReply::Short(reply)) => {
+                self.queues.run_replies.push((conn, reply));
+            }
             (_, WaitingReply::Short(reply)) => self.complete_here(waiter, &reply),
             (
                 Waiter::Client {
@@ -581,6 +589,7 @@ impl ReplyRouter {
                 reply: reply.to_vec(),
                 values: std::mem::take(&mut self.locked_values),
             }),
+            Waiter::Run(conn) => self.queues.run_replies.push((conn, reply.to_vec())),
             Waiter::Awaited { number, group } => {
                 self.queues.wakeups.push((number, group, reply.to_vec()));
             }

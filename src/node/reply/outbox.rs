@@ -1,18 +1,14 @@
 //! The replies of one connection, in request order. Knows no sockets: the server writes
 //! [`Outbox::backlog`] and then [`Outbox::out`].
 
-use ringfort_cluster::Monotonic;
-use ringfort_commands::scripting::ScriptText;
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_store::word;
 
 use slab::Slab;
 
 use super::backlog::{ComingReply, ReplyBacklog};
-use super::io::Forwarded;
 use super::pieces::{ReplyPieces, WaitingReply, SHARED_BYTES_MIN};
-use super::sequencer::{Order, Release, Replies, Sequencer};
-use crate::request::plan::Plan;
+use super::sequencer::{Lane, Replies, Sequencer};
 use crate::request::target::Seq;
 
 /// The longest reply that is stored inline in a slot. Replies that wait for an earlier one are
@@ -88,22 +84,9 @@ impl LargeReply {
     }
 }
 
-/// A command that its connection's sequencer holds back.
-pub(crate) struct DeferredCommand {
-    /// Its `group` is unused.
-    pub call: Forwarded,
-    pub plan: Plan,
-    /// Until when it may wait for its groups to have leaders, on the wait clock.
-    pub deadline: Monotonic,
-    /// It may take so long that it cannot share a transaction.
-    pub is_slow: bool,
-    /// The script that it names by digest.
-    pub text: Option<ScriptText>,
-}
-
 #[derive(Default)]
 pub struct Outbox {
-    pub(crate) sequencer: Sequencer<DeferredCommand>,
+    pub(crate) sequencer: Sequencer,
     /// Replies are translated to the memcached protocol, so all must pass through `out`.
     pub is_translated: bool,
     /// Large replies, and output that the socket did not accept. It precedes `out`.
@@ -236,21 +219,14 @@ impl Outbox {
 
     /// See [`Sequencer::is_constrained`].
     #[inline]
-    pub(crate) fn is_constrained(&mut self) -> bool {
+    pub(crate) fn is_constrained(&self) -> bool {
         self.sequencer.is_constrained(self.replies())
     }
 
-    /// See [`Sequencer::note_slot`].
+    /// See [`Sequencer::enter`].
     #[inline(always)]
-    pub(crate) fn note_slot(&mut self, seq: Seq, slot: Option<u16>) {
-        self.sequencer.note_slot(self.replies(), seq, slot);
-    }
-
-    /// See [`Sequencer::release`].
-    pub(super) fn release(&mut self, order: Order) -> Option<Release<DeferredCommand>> {
-        let (at, open) = (self.replies(), &self.slots[self.answered..]);
-        let unanswered = || open.iter().filter(|slot| !slot.is_ready()).count();
-        self.sequencer.release(order, at, unanswered)
+    pub(crate) fn enter(&mut self, lane: Lane, may_open: bool) -> bool {
+        self.sequencer.enter(self.replies(), lane, may_open)
     }
 
     /// Takes the sequencer of a connection that is being closed, in an outbox that discards all replies.

@@ -14,6 +14,10 @@ pub struct Caller {
     pub coverage: Coverage,
     /// The client has sent nothing after this command so far.
     pub is_last: bool,
+    /// What the client has sent after this command may concern other groups.
+    pub has_other_groups_next: bool,
+    /// It speaks memcached's protocol.
+    pub is_items: bool,
     /// It only reads, and its connection has no other command in flight until it is answered.
     pub reads_alone: bool,
     /// The command is part of a transaction that has begun, so `maxmemory` does not reject it.
@@ -28,6 +32,7 @@ impl Caller {
             proto: session.proto,
             untouched: session.no_touch,
             is_cluster: session.is_cluster,
+            is_items: session.is_items,
             coverage: session.coverage,
             author: session.author(),
             ..Self::default()

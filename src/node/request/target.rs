@@ -26,7 +26,11 @@ pub enum Waiter {
         seq: Seq,
         /// It was planned while one group had all keys.
         is_one_group: bool,
+        /// Earlier commands of its connection are in flight, and it must not pass them.
+        follows: bool,
     },
+    /// The run of a connection (`txn/runs.rs`).
+    Run(ConnKey),
     /// The collector of a command that was split across groups, by the map of this version.
     Part {
         collector: u32,
@@ -44,6 +48,8 @@ pub enum Waiter {
         report_from: ReportFrom,
         /// It was routed while one group had all keys.
         is_one_group: bool,
+        /// It may belong to the same connection as an earlier command of that worker.
+        follows: bool,
     },
     /// One part of a cross-group transaction.
     Transaction { number: u32, part: u16 },
@@ -88,7 +94,16 @@ impl Waiter {
         }
     }
 
-    /// Whether the command must keep its order with all others of its connection.
+    /// Whether the command must keep its order with the earlier ones of its sender.
+    #[inline]
+    pub fn follows(&self) -> bool {
+        matches!(
+            self,
+            Waiter::Client { follows: true, .. } | Waiter::Remote { follows: true, .. }
+        )
+    }
+
+    /// Whether it was routed while one group had all keys.
     #[inline]
     pub fn is_one_group(&self) -> bool {
         matches!(
@@ -141,6 +156,14 @@ impl ReplyTo {
             untouched: caller.untouched,
             author: caller.author,
         }
+    }
+
+    /// The address of a deferred command, now that it is known whether earlier ones are in flight.
+    pub fn following(mut self, are_in_flight: bool) -> Self {
+        if let Waiter::Client { follows, .. } = &mut self.waiter {
+            *follows = are_in_flight;
+        }
+        self
     }
 
     /// The caller's options, as far as they travel with the reply address.

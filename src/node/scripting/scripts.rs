@@ -60,7 +60,7 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
     }
     let cx = host.cx_mut();
     let script = match prepared {
-        Ok(script) if finds_keys => return run_with_undeclared_keys(host, session, call, script),
+        Ok(script) if finds_keys => return run_with_undeclared_keys(host, call, script),
         Ok(script) => script,
         Err(error) => {
             let (stats, id) = (&cx.io.stats, invocation.command.id);
@@ -83,9 +83,9 @@ pub(crate) fn run(host: &mut impl ScriptHost, session: &Session, call: &ClientCa
     let predictor = &host.transactions().predictor;
     let facts = ScriptFacts {
         is_slow: script.sha.is_some_and(|sha| predictor.takes_long(&sha)),
-        ..ScriptFacts::default()
+        text: None,
     };
-    if plan != Plan::NoKeys && pipeline::takes(host, session, call, plan, facts) {
+    if plan != Plan::NoKeys && pipeline::takes(host.cx_mut(), call, plan, facts) {
         return;
     }
     match plan {
@@ -141,12 +141,7 @@ fn reads_locally(
 }
 
 /// Runs a script that [`finds_keys`], with the keys that its recent calls have used.
-fn run_with_undeclared_keys(
-    host: &mut impl ScriptHost,
-    session: &Session,
-    call: &ClientCall,
-    script: PreparedEval,
-) {
+fn run_with_undeclared_keys(host: &mut impl ScriptHost, call: &ClientCall, script: PreparedEval) {
     let (transactions, cx) = host.transactions_and_cx();
     let predictor = &mut transactions.predictor;
     let args = (script.args).unwrap_or_else(|| OwnedArgs::copy_of(&call.invocation.args));
@@ -155,18 +150,15 @@ fn run_with_undeclared_keys(
     (cx.io.stats).count_path(Path::PredictedKeys, usual.is_some().into());
     let args = usual.unwrap_or(args);
     let call = &call.with_args(args.as_args());
-    if pipeline::is_sequenced(cx, session) && !call.invocation.caller.reads_alone {
+    if !call.invocation.caller.reads_alone {
         let facts = ScriptFacts {
-            finds_keys: true,
             is_slow: script.sha.is_none_or(|sha| predictor.takes_long(&sha)),
             text: script.text,
         };
         // It may need a transaction, and is therefore always deferred.
-        pipeline::takes(host, session, call, Plan::Atomic, facts);
+        pipeline::takes(cx, call, Plan::Atomic, facts);
         return;
     }
-    // The cluster port defers nothing, so the next command would overtake it.
-    cx.io.outbox(call.conn).sequencer.holds_next |= session.is_cluster;
     let whole = script.text.map(|text| text.put_into(&call.invocation.args));
     let args = whole
         .as_ref()

@@ -75,7 +75,7 @@ impl FakeClient {
         }
     }
 
-    /// Passes a command to the worker, as a connection does. Does not end the turn.
+    /// Passes a command to the worker, as a connection does. Ends turns only if the command has to wait for earlier replies.
     pub fn send(&mut self, worker: &mut Worker, words: &[&str]) {
         let args = OwnedArgs::new(words);
         let args = args.as_args();
@@ -91,6 +91,12 @@ impl FakeClient {
             prepared,
             caller,
         );
+        if std::mem::take(&mut self.session.runs_again) {
+            self.session.waits_for_reply = false;
+            settle(worker);
+            assert!(!worker.cx.io.is_waiting(self.conn.key()), "{words:?} waits");
+            self.send(worker, words);
+        }
     }
 
     /// Passes a batch of requests to the worker; see [`Worker::run_part`].

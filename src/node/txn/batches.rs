@@ -2,49 +2,37 @@
 //! order. Otherwise each would wait for the Raft rounds of every earlier one. Requests on other
 //! keys do not wait.
 //!
-//! MSETs need no values and no replies, so all of them share a batch, whatever their keys.
+//! [Runs](super::runs) need no values, so all of them share a batch, whatever their keys.
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
-use ringfort_cluster::{GroupId, Monotonic};
+use ringfort_cluster::{Monotonic, Slot, SLOTS};
 use ringfort_protocol::Proto;
 
-use super::request::{weight, Claim, TransactionRequest};
+use super::request::{run_weight_max, weight, Claim, TransactionRequest, WEIGHT_MAX};
 use super::{driver, TxnHost};
-use crate::reply::sequencer::WEIGHT_MAX;
+use crate::context::Context;
 
 /// After this long a batch starts even though its keys are claimed: a group of the transaction that
 /// claims them may have no leader.
 const WAIT_US_MAX: u64 = 200_000;
 
-/// The [weight](super::request::weight) of a batch of MSETs. Other batches have at most that of one connection's deferred commands.
-const MSETS_WEIGHT_MAX: usize = 16 * WEIGHT_MAX;
-/// All MSETs claim this in place of their keys, so one batch of them runs at a time.
-const MSET_CLAIM: Claim = Claim {
-    hash: 0,
-    group: GroupId(0),
-};
-
 /// What the members of a batch must have in common.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Kind {
-    /// The database, if all are MSETs.
-    mset: Option<u16>,
+    is_run: bool,
     proto: Proto,
     untouched: bool,
     author: u32,
 }
 
 impl Kind {
-    fn of(members: &[TransactionRequest]) -> Self {
-        let (database, target) = (members[0].database, members[0].target);
-        let are_msets = (members.iter()).all(|it| it.is_blind_write() && it.database == database);
+    fn of(member: &TransactionRequest) -> Self {
         Self {
-            mset: are_msets.then_some(database),
-            proto: target.proto,
-            untouched: target.untouched,
-            author: target.author,
+            is_run: member.is_run,
+            proto: member.target.proto,
+            untouched: member.target.untouched,
+            author: member.target.author,
         }
     }
 }
@@ -55,21 +43,41 @@ struct Batch {
     /// See [`TransactionRequest::seal_tag`].
     seal_tag: Option<u16>,
     weight: usize,
-    /// The hashes of its members' claims.
-    keys: Vec<u64>,
     since: Monotonic,
 }
 
-/// The waiting batches of a worker, and the keys that running ones have claimed.
+/// A value for each slot. It takes no memory until one is set.
+#[derive(Default)]
+pub(super) struct BySlot<T>(Vec<T>);
+
+impl<T: Copy + Default> BySlot<T> {
+    #[inline]
+    pub fn get(&self, slot: Slot) -> T {
+        self.0.get(usize::from(slot.0)).copied().unwrap_or_default()
+    }
+
+    #[inline]
+    pub fn of(&mut self, slot: Slot) -> &mut T {
+        if self.0.is_empty() {
+            self.0 = vec![T::default(); SLOTS.into()];
+        }
+        &mut self.0[usize::from(slot.0)]
+    }
+}
+
+/// The waiting batches of a worker, and the slots that running ones have claimed.
 #[derive(Default)]
 pub(crate) struct Batches {
     /// By number, so the oldest is first.
     waiting: BTreeMap<u64, Batch>,
     last_number: u64,
-    /// The newest waiting batch for each key.
-    by_key: HashMap<u64, u64>,
-    /// How many running transactions claim each key, and when the last of them started.
-    claimed: HashMap<u64, (u32, Monotonic)>,
+    /// The newest batch on copies for each slot. It may have started.
+    by_slot: BySlot<u64>,
+    /// How often running transactions claim each slot, and the sum.
+    claimed: BySlot<u32>,
+    claims: usize,
+    /// When the last transaction that claims each slot has started.
+    claimed_at: BySlot<Monotonic>,
 }
 
 impl Batches {
@@ -78,39 +86,44 @@ impl Batches {
         self.waiting.is_empty()
     }
 
+    /// Whether any batch is waiting or running.
+    pub(super) fn is_busy(&self) -> bool {
+        !self.is_empty() || self.claims > 0
+    }
+
     /// Adds requests to a batch with a common key, or to a new one.
-    fn add(&mut self, mut members: Vec<TransactionRequest>, now: Monotonic) {
-        let kind = Kind::of(&members);
+    fn add(&mut self, mut members: Vec<TransactionRequest>, cx: &Context) {
+        let kind = Kind::of(&members[0]);
         let weight: usize = members.iter().map(|it| weight(&it.invocation())).sum();
-        if kind.mset.is_some() {
-            members[0].claims = vec![MSET_CLAIM];
-        }
-        let keys = members.iter().flat_map(|it| &it.claims).map(|it| it.hash);
-        let weight_max = kind.mset.map_or(WEIGHT_MAX, |_| MSETS_WEIGHT_MAX);
-        let seal_tag = members.iter().find_map(TransactionRequest::seal_tag);
-        let has_room = |batch: &Batch| {
-            let has_one_seal = batch.seal_tag.zip(seal_tag).is_none_or(|(a, b)| a == b);
-            batch.kind == kind && batch.weight + weight <= weight_max && has_one_seal
+        let slots = members.iter().flat_map(|it| &it.claims).map(|it| it.slot);
+        let weight_max = if kind.is_run {
+            run_weight_max(cx)
+        } else {
+            WEIGHT_MAX
         };
-        let mut numbers = keys
-            .clone()
-            .filter_map(|key| self.by_key.get(&key).copied());
-        let found = numbers.find(|number| has_room(&self.waiting[number]));
+        let seal_tag = members.iter().find_map(TransactionRequest::seal_tag);
+        let has_room = |number: &u64| {
+            self.waiting.get(number).is_some_and(|batch| {
+                let has_one_seal = batch.seal_tag.zip(seal_tag).is_none_or(|(a, b)| a == b);
+                batch.kind == kind && batch.weight + weight <= weight_max && has_one_seal
+            })
+        };
+        let found = match kind.is_run {
+            true => self.waiting.keys().rev().copied().find(has_room),
+            false => slots.clone().map(|it| self.by_slot.get(it)).find(has_room),
+        };
         let number = found.unwrap_or(self.last_number + 1);
         self.last_number = self.last_number.max(number);
+        if !kind.is_run {
+            slots.for_each(|it| *self.by_slot.of(it) = number);
+        }
         let batch = self.waiting.entry(number).or_insert_with(|| Batch {
             kind,
             members: Vec::new(),
             seal_tag: None,
             weight: 0,
-            keys: Vec::new(),
-            since: now,
+            since: cx.monotonic(),
         });
-        for key in keys {
-            if self.by_key.insert(key, number) != Some(number) {
-                batch.keys.push(key);
-            }
-        }
         batch.weight += weight;
         batch.seal_tag = batch.seal_tag.or(seal_tag);
         batch.members.append(&mut members);
@@ -119,9 +132,11 @@ impl Batches {
     /// The oldest batch after `after` that may start.
     pub(super) fn next_due(&self, after: u64, now: Monotonic) -> Option<u64> {
         let is_due = |batch: &Batch| {
-            let mut claims = batch.keys.iter().filter_map(|key| self.claimed.get(key));
+            let claims = batch.members.iter().flat_map(|it| &it.claims);
+            let mut began = (claims.filter(|it| self.claimed.get(it.slot) > 0))
+                .map(|it| self.claimed_at.get(it.slot));
             // While the claims change hands, the queue is moving.
-            claims.all(|(_, began)| now.since_us(batch.since.max(*began)) > WAIT_US_MAX)
+            began.all(|it| now.since_us(batch.since.max(it)) > WAIT_US_MAX)
                 || now.since_us(batch.since) > 10 * WAIT_US_MAX
         };
         let mut waiting = self.waiting.range(after + 1..);
@@ -130,31 +145,21 @@ impl Batches {
 
     fn take(&mut self, number: u64) -> TransactionRequest {
         let batch = self.waiting.remove(&number).expect("it is due");
-        for key in &batch.keys {
-            if self.by_key.get(key) == Some(&number) {
-                self.by_key.remove(key);
-            }
-        }
         TransactionRequest::batch(batch.members)
     }
 
     /// Records the claims of a transaction that starts.
     pub(super) fn claim(&mut self, claims: &[Claim], now: Monotonic) {
+        self.claims += claims.len();
         for claim in claims {
-            let (count, began) = self.claimed.entry(claim.hash).or_insert((0, now));
-            (*count, *began) = (*count + 1, now);
+            *self.claimed.of(claim.slot) += 1;
+            *self.claimed_at.of(claim.slot) = now;
         }
     }
 
     pub(super) fn release(&mut self, claims: &[Claim]) {
-        for claim in claims {
-            if let Entry::Occupied(mut entry) = self.claimed.entry(claim.hash) {
-                entry.get_mut().0 -= 1;
-                if entry.get().0 == 0 {
-                    entry.remove();
-                }
-            }
-        }
+        self.claims -= claims.len();
+        claims.iter().for_each(|it| *self.claimed.of(it.slot) -= 1);
     }
 }
 
@@ -178,7 +183,7 @@ pub(super) fn add(host: &mut impl TxnHost, mut members: Vec<TransactionRequest>)
         return driver::begin(host, members.remove(0));
     }
     let (transactions, cx) = host.transactions_and_cx();
-    transactions.batches.add(members, cx.monotonic());
+    transactions.batches.add(members, cx);
     cx.flush_wanted = true;
 }
 

@@ -2,20 +2,22 @@
 //! transactions of other workers use too. Requests on such a hot key are sent to the leader of its
 //! group (RF.DELEGATE). They meet there, and commit in batches instead of aborting each other.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use ringfort_cluster::{GroupId, Monotonic};
 use ringfort_commands::transactions::items::can_run;
 use ringfort_protocol::Args;
 
+use super::batches::BySlot;
 use super::coordinator::Coordinator;
-use super::request::{Claim, TransactionRequest};
+use super::pipeline::has_parts_within;
+use super::request::{claims_of, Claim, TransactionRequest};
 use super::{batches, driver, TxnHost};
 use crate::capability::Capability;
 use crate::context::Context;
 use crate::metrics::paths::Path;
-use crate::multikey::gathered::named_keys;
 use crate::multikey::snapshot_reads;
+use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
@@ -26,18 +28,17 @@ const HOT_US: u64 = 2_000_000;
 /// A key that this worker's own requests use twice within this time stays hot without that test,
 /// which would abort and retry all of them.
 const BUSY_US: u64 = 5_000;
-const HOT_KEYS_MAX: usize = 4096;
-/// Batches of MSETs with this many keys tend to overlap again, in any group. For this long after a conflict, they queue at all their groups
-/// instead of trying first.
-const WIDE_MSET_KEYS: usize = 64;
-const MSETS_QUEUE_US: u64 = 200_000;
-/// Among more keys than this, the one that caused a conflict cannot be told from the others.
-const MARKED_KEYS_MAX: usize = 1024;
+/// Transactions with more keys are *wide*. They tend to overlap again, in any group, and one leader should not have to run those of all
+/// nodes. So for this long after a conflict, they queue at all their groups instead of trying first.
+const NARROW_KEYS_MAX: usize = 256;
+const WIDE_QUEUE_US: u64 = 1_000_000;
+/// Delegated requests with more keys are pipelines, whose keys add up as those of a batch do.
+const SINGLE_KEYS_MAX: usize = 8;
 
 const INVALID: &str =
     "ERR cannot run the delegated command; check that all nodes run the same version";
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct HotKey {
     until: Monotonic,
     used_at: Monotonic,
@@ -64,9 +65,9 @@ impl HotKey {
 
 #[derive(Default)]
 pub(super) struct Contention {
-    /// By the hash of its claim.
-    hot: HashMap<u64, HotKey>,
-    msets_queue_until: Monotonic,
+    /// Keys count by their slots.
+    hot: BySlot<HotKey>,
+    wide_queue_until: Monotonic,
     /// Those that are not 0, by group.
     pub(super) fences: BTreeMap<GroupId, u64>,
 }
@@ -78,7 +79,7 @@ impl Contention {
 
     /// Whether even the first attempt of a request should wait for its locks.
     pub fn expects_conflict(&self, request: &TransactionRequest, now: Monotonic) -> bool {
-        now < self.msets_queue_until && is_wide_mset(request)
+        now < self.wide_queue_until && request.claims.len() > SINGLE_KEYS_MAX
     }
 
     /// Learns from an aborted attempt. Returns whether it has met a conflict.
@@ -95,19 +96,11 @@ impl Contention {
             }
             conflicts.extend(participant.had_conflict.then_some(participant.group));
         }
-        if !request.is_blind_write() && request.claims.len() <= MARKED_KEYS_MAX {
-            if self.hot.len() >= HOT_KEYS_MAX {
-                self.hot.clear();
-            }
-            let claims = request
-                .claims
-                .iter()
-                .filter(|it| conflicts.contains(&it.group));
-            self.hot
-                .extend(claims.map(|it| (it.hash, HotKey::new(cx.monotonic()))));
-        }
-        if is_wide_mset(request) && !conflicts.is_empty() {
-            self.msets_queue_until = cx.monotonic().plus_us(MSETS_QUEUE_US);
+        let mut claims = (request.claims.iter()).filter(|it| conflicts.contains(&it.group));
+        if !is_wide(request) {
+            claims.for_each(|it| *self.hot.of(it.slot) = HotKey::new(cx.monotonic()));
+        } else if claims.next().is_some() {
+            self.wide_queue_until = cx.monotonic().plus_us(WIDE_QUEUE_US);
         }
         request.contended.extend(&conflicts);
         !conflicts.is_empty()
@@ -116,16 +109,22 @@ impl Contention {
     /// The group whose leader should coordinate the requests, unless that is this worker.
     fn coordinator_of(&mut self, cx: &Context, members: &[TransactionRequest]) -> Option<GroupId> {
         // The terms of a script on copies have the newest semantics.
-        let may_leave =
-            !self.hot.is_empty() && cx.has(Capability::ALL) && cx.allows(Path::Delegated);
+        let may_leave = cx.has(Capability::ALL)
+            && cx.allows(Path::Delegated)
+            && cx.monotonic() >= self.wide_queue_until;
         // A slow script must be able to leave its batch, which a delegated one would not be.
         let is_whole = members.len() == 1 || !members.iter().any(|it| it.runs_scripts);
-        if !may_leave || !is_whole || !members.iter().all(|it| it.may_delegate) {
+        // The delegate would not know the client's id for CLIENT TRACKING NOLOOP, nor where the commands of a run end.
+        let may_delegate = |it: &TransactionRequest| {
+            it.target.author == 0 && !it.follows_push && it.is_batchable && !is_wide(it)
+        };
+        if !may_leave || !is_whole || !members.iter().all(may_delegate) {
             return None;
         }
         let claims = members.iter().flat_map(|it| it.claims.iter());
         let is_hot = |it: &&Claim| {
-            (self.hot.get_mut(&it.hash)).is_some_and(|key| key.on_request(cx.monotonic()))
+            cx.monotonic() < self.hot.get(it.slot).until
+                && self.hot.of(it.slot).on_request(cx.monotonic())
         };
         let group = claims.filter(is_hot).map(|it| it.group).min()?;
         let is_here = cx.shared.leadership.leads(group) && cx.worker_of(group) == cx.number;
@@ -133,8 +132,8 @@ impl Contention {
     }
 }
 
-fn is_wide_mset(request: &TransactionRequest) -> bool {
-    request.is_blind_write() && request.args.as_args().len() > 2 * WIDE_MSET_KEYS
+fn is_wide(request: &TransactionRequest) -> bool {
+    request.claims.len() > NARROW_KEYS_MAX
 }
 
 /// Runs requests of one connection as one transaction, here or where their hot keys are led.
@@ -144,6 +143,15 @@ pub(super) fn submit(host: &mut impl TxnHost, members: Vec<TransactionRequest>) 
         return batches::add(host, members);
     };
     cx.io.stats.count_path(Path::Delegated, members.len());
+    let keys: usize = members.iter().map(|it| it.claims.len()).sum();
+    let delegated = || {
+        (transactions.running.values())
+            .filter(|it| it.coordinator.is_forwarded())
+            .count()
+    };
+    if members[0].is_run && keys > SINGLE_KEYS_MAX && keys * delegated() > NARROW_KEYS_MAX {
+        transactions.contention.wide_queue_until = cx.monotonic().plus_us(WIDE_QUEUE_US);
+    }
     let mut request = TransactionRequest::batch(members);
     let mut args = request.with_texts();
     args.extend_front(["RF.DELEGATE"]);
@@ -168,11 +176,17 @@ pub(crate) fn accept(host: &mut impl TxnHost, call: &Invocation, target: ReplyTo
         return cx.complete_error(target, INVALID);
     };
     let call = Invocation { line, ..*call };
-    let mut request = TransactionRequest::new(cx, &call, target);
+    let mut request = match has_parts_within(cx, &call) {
+        true => {
+            let run = Forwarded::new(&call, GroupId(0), target);
+            TransactionRequest::of_run(run, claims_of(cx, &call), cx.wait_deadline())
+        }
+        false => TransactionRequest::new(cx, &call, target),
+    };
     let place = (request.sealed_at(cx)).and_then(|group| cx.place_of_group(group));
     request.accepted_by = place.map(|place| cx.groups[place].replica.id());
     // The group that records its reply must take part in it, and a blind write needs no leader's help.
-    let takes_part = |group| named_keys(&call).iter().any(|it| cx.group_of(it) == group);
+    let takes_part = |group| claims_of(cx, &call).iter().any(|it| it.group == group);
     if (request.sealed_at(cx)).is_some_and(|group| !takes_part(group) || request.is_blind_write()) {
         return cx.complete_error(target, INVALID);
     }

@@ -15,12 +15,15 @@ mod locking;
 mod parallel;
 mod queueing;
 mod sealing;
+mod stalling;
 mod two_phase;
 
 use ringfort_cluster::{GroupId, MapVersion};
 use ringfort_commands::internal::two_phase::Effects;
 use ringfort_commands::report::DatabaseSize;
-use ringfort_commands::steps::{Answer, Ending, LockMode, StepError, StepKind, Ticket};
+use ringfort_commands::steps::{
+    Answer, Ending, LockMode, Query, StepError, StepKind, Ticket, STALLED,
+};
 use ringfort_protocol::{Args, OwnedArgs, Proto};
 use ringfort_store::{Timestamp, TransactionId};
 
@@ -93,7 +96,7 @@ pub struct Participant {
     pub is_contended: bool,
     /// Another transaction or write was in the way.
     pub had_conflict: bool,
-    /// It has failed with an error for the client.
+    /// It has failed with an error for the client, or has stalled.
     pub has_failed: bool,
     /// It may have logged its effects.
     is_prepared: bool,
@@ -185,7 +188,7 @@ enum Stage {
     /// A prepared participant without a coordinator queries the decider.
     InDoubt,
     /// A staged participant without a coordinator collects the other votes.
-    Resolving,
+    Resolving(Query),
     /// Locks and prepared effects are being dropped.
     Aborting,
     /// Nothing is left to do.
@@ -231,6 +234,12 @@ pub struct Coordinator {
     /// If many participants turn out to be only read, they are released before the others stage.
     /// That takes another round trip, and saves three log entries for each of them.
     pub releases_readers: bool,
+    /// See [`StageHead`](ringfort_commands::steps::StageHead).
+    pub is_run: bool,
+    pub follows_push: bool,
+    /// It aborts if a group [stalls](stalling), and whether one has.
+    pub is_impatient: bool,
+    has_stalled: bool,
     /// The highest ticket of its reservations.
     ticket: Ticket,
     /// The wall-clock time of a run on unlocked copies; 0 for any other.
@@ -265,6 +274,10 @@ impl Coordinator {
             participants,
             protocol,
             releases_readers: false,
+            is_run: false,
+            follows_push: false,
+            is_impatient: false,
+            has_stalled: false,
             ticket: Ticket::NONE,
             ran_at: Timestamp(0),
             sealed_at: None,
@@ -396,7 +409,7 @@ impl Coordinator {
             Stage::Listing(of) => self.listed(at, of, reply),
             Stage::Preparing => self.prepared(at, reply),
             Stage::Staging => self.voted(at, reply),
-            Stage::Resolving => self.resolved(at, reply.answer),
+            Stage::Resolving(query) => self.resolved(at, query, reply.answer),
             Stage::Sealing { tries } => self.sealed(reply.answer, tries),
             Stage::Committing => self.decided(reply),
             Stage::Querying { tries } => self.queried(reply.answer, tries),
@@ -537,6 +550,8 @@ impl Coordinator {
         );
         let participant = &mut self.participants[at];
         participant.had_conflict |= reply.error() == Some(Taken);
+        participant.has_failed |=
+            self.is_impatient && reply.bytes.trim_ascii_end().ends_with(STALLED.as_bytes());
         // Nothing is committed yet, so even a step with an unknown outcome can be retried.
         if matches!(reply.error(), Some(Taken | Lost | TryAgain | Unknown)) {
             self.failure.get_or_insert(CoordinatorAction::Retry);

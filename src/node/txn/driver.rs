@@ -135,6 +135,7 @@ pub(super) struct RunningTransaction {
     pub request: Option<TransactionRequest>,
     /// The keys for which batches wait, until it no longer blocks them.
     claims: Vec<Claim>,
+    pub began: Monotonic,
     commit_sent_at: Monotonic,
     /// The cycles until its locks are renewed.
     renews_in: u32,
@@ -215,6 +216,7 @@ pub(super) fn run(
         coordinator,
         request,
         claims,
+        began: cx.monotonic(),
         commit_sent_at: Monotonic(0),
         renews_in: timers::cycles(timers::LOCK_RENEWAL),
         inputs: Inputs::default(),

@@ -87,7 +87,7 @@ pub fn reserve(host: &mut impl NotifyHost, session: &Session, conn: &OpenConn, s
         (host.notifier().0.pubsub).reserve(session, conn.key(), steps.proto, it);
     }
     notify::run_actions(host);
-    notify::answer(host, session, conn, true, b"+OK\r\n", false);
+    notify::answer(host, session, conn, true, b"+OK\r\n", Default::default());
 }
 
 /// Runs a step of a client's transaction. What it publishes or asks does not see the subscriptions that are only reserved.

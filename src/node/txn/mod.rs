@@ -1,7 +1,7 @@
 //! Transactions: MULTI/EXEC, and atomic commit for commands whose keys are on several workers or
 //! nodes.
 //!
-//! A client's request passes through `pipeline`, which asks its connection's sequencer, `contention`,
+//! A client's request passes through `pipeline`, which asks its connection's sequencer, `runs`, `contention`,
 //! which may send it to another node, and `batches`, where it joins others on the same keys.
 //! `coordinator` is the protocol, as a pure state machine. [`driver`] runs the coordinators of a
 //! worker and sends their steps to the groups like any other command, so a step finds the leader
@@ -25,6 +25,8 @@ pub(crate) mod pipeline;
 mod plan;
 pub(crate) mod request;
 mod run_locked;
+pub(crate) mod runs;
+mod stalls;
 pub(crate) mod steps;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -32,14 +34,16 @@ mod timing;
 
 use ringfort_cluster::GroupId;
 
+use crate::batched_reads::runs::Attempt;
 use crate::context::Context;
 use crate::memory::eviction::driver::Fullness;
 use crate::multikey::cost::has_many_keys;
 use crate::multikey::MultiKeyHost;
 use crate::reply::io::Forwarded;
+use crate::reply::sequencer::Queue;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::plan::Plan;
-use crate::request::target::ReplyTo;
+use crate::request::target::{ConnKey, ReplyTo};
 use driver::Transactions;
 use offload::{Work, Worked};
 use request::TransactionRequest;
@@ -74,8 +78,11 @@ pub trait TxnHost: MultiKeyHost {
     /// Carries out the plan of a client's command now. It must not be `Node`, `Script` or `Blocking`.
     fn execute(&mut self, call: &ClientCall, plan: Plan);
 
-    /// Runs a PUBLISH that has waited for earlier commands.
-    fn publish(&mut self, call: &Forwarded);
+    /// See [`crate::batched_reads::runs::start`].
+    fn read_at_replicas(&mut self, conn: ConnKey, queue: &mut Queue, count: usize) -> Attempt;
+
+    /// The groups at which a command would probably have to wait for a leader.
+    fn unreachable_groups(&mut self) -> Vec<GroupId>;
 }
 
 /// Runs a command as a transaction, outside of any pipeline. The connection's next command waits.
@@ -101,6 +108,7 @@ pub(crate) fn end_turn(host: &mut impl TxnHost) -> bool {
         local_copy::resume(host);
         deliver_replies(host);
         steps::release_unlocked(host);
+        runs::answer_all(host.cx_mut());
     });
     let (transactions, cx) = host.transactions_and_cx();
     cx.flush_wanted |= !cx.io.queues.step_replies.is_empty()

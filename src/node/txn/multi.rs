@@ -101,7 +101,8 @@ pub(crate) fn queue(
         "exec" => {
             // Such a transaction is no part of a pipeline.
             let is_large = session.queue.as_deref().is_some_and(large_exec::is_large);
-            if is_large && host.cx().turn.is_distributed && host.cx().io.is_waiting(conn.key()) {
+            if is_large && pipeline::is_sequenced(host.cx()) && host.cx().io.is_waiting(conn.key())
+            {
                 session.run_later(wanted);
                 return true;
             }
@@ -252,9 +253,9 @@ fn exec(host: &mut impl ExecHost, session: &mut Session, conn: &OpenConn, wanted
                 && steps.after.is_empty()
                 && steps.database == session.database =>
         {
-            let (call, plan, scripts) = commit_call(host.cx(), session, conn, &steps.commit);
+            let (call, plan) = commit_call(host.cx(), session, conn, &steps.commit);
             let call = ClientCall { wanted, ..call };
-            if !pipeline::takes(host, session, &call, plan, scripts) {
+            if !pipeline::takes(host.cx_mut(), &call, plan, ScriptFacts::default()) {
                 host.execute(&call, plan);
             }
         }
@@ -278,19 +279,15 @@ fn commit_call<'a>(
     session: &Session,
     conn: &'a OpenConn,
     commit: &'a Packed,
-) -> (ClientCall<'a>, Plan, ScriptFacts) {
+) -> (ClientCall<'a>, Plan) {
     let args = commit.args.as_args();
     let mut call = ClientCall::of(session, conn, args);
     call.invocation.database = commit.database;
-    let scripts = ScriptFacts {
-        finds_keys: may_find_keys(&args),
-        ..ScriptFacts::default()
-    };
-    let plan = match scripts.finds_keys {
+    let plan = match may_find_keys(&args) {
         true => Plan::Atomic,
         false => planner::plan_data(cx, &call.invocation),
     };
-    (call, plan, scripts)
+    (call, plan)
 }
 
 /// Runs the commit of an EXEC with several steps, for a connection without pending replies.
@@ -299,9 +296,10 @@ pub fn run_commit(host: &mut impl ExecHost, session: &Session, conn: &OpenConn, 
     let is_outdated = steps.has_scripts_for_one_group && !host.cx().io.is_one_group;
     let updated = is_outdated.then(|| steps.commit.finding_keys());
     let commit = updated.as_ref().unwrap_or(&steps.commit);
-    let (call, plan, scripts) = commit_call(host.cx(), session, conn, commit);
+    let (call, plan) = commit_call(host.cx(), session, conn, commit);
     // Without keys it needs no group, so an operator's commands work while there is no leader.
-    if plan == Plan::NoKeys || !pipeline::takes(host, session, &call, plan, scripts) {
+    if plan == Plan::NoKeys || !pipeline::takes(host.cx_mut(), &call, plan, ScriptFacts::default())
+    {
         host.execute(&call, plan);
     }
 }

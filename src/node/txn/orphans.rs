@@ -75,9 +75,10 @@ pub(crate) fn clean_up(host: &mut impl TxnHost) {
     }
 }
 
-/// Renews the locks that are in use, and takes over orphans. To be called once per cycle.
+/// Renews the locks that are in use, ends stalled batches, and takes over orphans. To be called once per cycle.
 pub(crate) fn recover(host: &mut impl TxnHost) {
     driver::renew_locks(host);
+    super::stalls::end_stalled(host);
     let (transactions, cx) = host.transactions_and_cx();
     for (group, id, record) in transactions.find_orphans(cx.active_groups().filter(|it| it.leads()))
     {

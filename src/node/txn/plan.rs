@@ -95,11 +95,14 @@ pub(super) fn start(
         coordinator.make_exclusive(&cluster.map, request.exclusion(cluster.has_sizes));
     }
     (coordinator.sealed_at, coordinator.map_version) = (sealed_at, cluster.map.version());
+    (coordinator.is_run, coordinator.follows_push) = (request.is_run, request.follows_push);
+    // A run that is repeated one command at a time has to wait.
+    coordinator.is_impatient = request.is_run && request.callers()[0].is_batchable;
     coordinator.releases_readers =
         request.names_unwritten_keys() && sealed_at.is_none() && cx.allows(Path::ReleasedReaders);
     // Otherwise each attempt could wait in the queues, and then meet a conflict in yet another group.
     let has_failed_twice = request.conflicts > 0 && request.conflicts + request.attempt > 1;
-    let expects_conflict = cx.allows(Path::QueuedMset)
+    let expects_conflict = cx.allows(Path::Queued)
         && (transactions.contention).expects_conflict(request, cx.monotonic());
     let waits_for_all = has_failed_twice || expects_conflict;
     for (path, is_taken) in [
@@ -109,7 +112,7 @@ pub(super) fn start(
             coordinator.protocol == Protocol::Optimistic,
         ),
         (Path::ReleasedReaders, coordinator.may_release_readers()),
-        (Path::QueuedMset, expects_conflict),
+        (Path::Queued, expects_conflict),
     ] {
         if is_taken {
             count(path);
@@ -129,7 +132,6 @@ fn confine(
     cx: &Context,
     request: &TransactionRequest,
 ) -> Option<(GroupId, OwnedArgs)> {
-    // The claims lack the keys of MSET.
     let group = request.claims.first()?.group;
     let is_plausible = request.runs_scripts
         && request.may_run_unlocked()
@@ -153,7 +155,9 @@ fn by_commands(
     if request.is_blind_write() {
         return Some(of_blind_write(cluster, id, request));
     }
-    if !cluster.may_stage || request.runs_scripts || has_many_keys(&call) {
+    // The size of a run is bounded already.
+    let is_run = request.is_run;
+    if !is_run && (!cluster.may_stage || request.runs_scripts || has_many_keys(&call)) {
         return None;
     }
     let split = split_exec(&call, |key| cx.group_of(key))?;
@@ -162,7 +166,7 @@ fn by_commands(
     let is_local = |(group, _): &(GroupId, OwnedArgs)| cx.shared.leadership.holds_current(*group);
     // Reads of locked keys need no log entries, and local replicas supply their large values.
     let reads_locally = !call.command.is_write && split.parts.iter().all(is_local);
-    if !split.parts.iter().all(is_small) || reads_locally && split.parts.len() > 1 {
+    if !is_run && (!split.parts.iter().all(is_small) || reads_locally && split.parts.len() > 1) {
         return None;
     }
     let participant = |(group, items)| Participant::with_effects(group, Effects::of_items(items));

@@ -1,13 +1,13 @@
 //! A client's command as a transaction, or a batch of them.
 
+use std::borrow::Cow;
 use std::collections::{BTreeSet, HashSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
 use ringfort_cluster::topology::ReplicaIdState;
-use ringfort_cluster::{slot_of, GroupId, Monotonic, ReplicaId, SlotSet};
+use ringfort_cluster::{slot_of, GroupId, Monotonic, ReplicaId, Slot, SlotSet};
 use ringfort_commands::cluster::SlotList;
-use ringfort_commands::compression::joined_mset;
 use ringfort_commands::internal::exclusive::{is_exclusive, listings};
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::scripting::{
@@ -23,7 +23,6 @@ use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::{for_each_key, Merge, Registered, Run, Spread};
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{Args, OwnedArgs};
-use ringfort_store::hash_key;
 
 use super::coordinator::{CoordinatorAction, Exclusion};
 use crate::capability::Capability;
@@ -37,6 +36,10 @@ use crate::request::invocation::Invocation;
 use crate::request::line::{CommandLine, Resolved};
 use crate::request::target::{ReplyTo, Waiter};
 
+/// The [`weight`] of a run or batch whose groups each run their part, and of one that runs on copies.
+pub(super) const RUN_WEIGHT_MAX: usize = 8 * WEIGHT_MAX;
+pub(super) const WEIGHT_MAX: usize = 1024;
+const MAXMEMORY_PER_RUN: usize = 128;
 /// A command with more arguments or bytes runs alone.
 const BATCHED_ARGS_MAX: usize = 4096;
 const BATCHED_BYTES_MAX: usize = 64 << 10;
@@ -56,11 +59,19 @@ pub(super) fn is_blind_write(command: &Registered, args: &Args) -> bool {
     command.command.spread == Spread::ByKey(Merge::Ok) && args.len() % 2 == 1
 }
 
-/// A key that a request names. Requests with a common one share a batch or run in turn.
+/// The slot of a key that a request names. Requests with a common one share a batch or run in turn.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Claim {
-    pub hash: u64,
+    pub slot: Slot,
     pub group: GroupId,
+}
+
+impl Claim {
+    #[inline]
+    pub fn new(cx: &Context, slot: Slot) -> Self {
+        let group = cx.reader.map.group_of(slot);
+        Self { slot, group }
+    }
 }
 
 /// The state of a transaction that outlives its attempts.
@@ -76,7 +87,7 @@ pub struct TransactionRequest {
     /// The keys to fetch, sorted. Empty until an attempt needs them, and for a script that has
     /// [found many](Self::has_found_many).
     pub(super) keys: Vec<Vec<u8>>,
-    /// Empty for a blind write, and for a request that is too large for a batch.
+    /// Empty for a request that is too large for a batch.
     pub(super) claims: Vec<Claim>,
     pub(super) attempt: u32,
     /// Attempts that have met a conflict. They are not counted in `attempt`.
@@ -95,8 +106,10 @@ pub struct TransactionRequest {
     pub(super) own_slots: Option<SlotSet>,
     /// It may run in one transaction with other requests.
     pub(crate) is_batchable: bool,
-    /// No earlier command of its connection is in flight, so it may take any route.
-    pub(super) may_delegate: bool,
+    /// It is a packed [run](super::runs), or a batch of them, in which each group runs its part.
+    pub(super) is_run: bool,
+    /// See [`StageHead::follows_push`](ringfort_commands::steps::StageHead::follows_push).
+    pub(super) follows_push: bool,
     /// If another node has delegated it: the replica that led its group when it arrived.
     pub(super) accepted_by: Option<ReplicaId>,
     /// It must not run on unlocked copies.
@@ -136,15 +149,20 @@ impl TransactionRequest {
         let mut request = Self::owning(call.line, call.database, call.target, retry_until);
         request.note_listings();
         request.is_batchable = is_batchable;
-        if is_batchable && !request.is_blind_write() {
-            let args = request.line.args.as_args();
-            for_each_key(request.command.command, &args, |at, _| {
-                let key = args.at(at);
-                let (hash, group) = (hash_key((0, 0), key), cx.group_of(key));
-                request.claims.push(Claim { hash, group });
-            });
+        if is_batchable {
+            request.claims = claims_of(cx, &request.invocation());
         }
         request
+    }
+
+    /// `run` is an RF.EXEC without guards whose commands split by group.
+    pub(super) fn of_run(run: Forwarded, claims: Vec<Claim>, retry_until: Monotonic) -> Self {
+        Self {
+            claims,
+            is_run: true,
+            is_batchable: true,
+            ..Self::plain(run.line, run.database, run.target, retry_until)
+        }
     }
 
     /// A request that runs alone. Does not copy the arguments.
@@ -163,6 +181,21 @@ impl TransactionRequest {
             only_database: (!is_exclusive
                 && needs_one_database(spec, database, &line.args.as_args()))
             .then_some(database),
+            ..Self::plain(line, database, target, retry_until)
+        }
+    }
+
+    /// The same for one that is known to have no scripts, and to name all its keys.
+    fn plain(
+        line: CommandLine<OwnedArgs>,
+        database: u16,
+        target: ReplyTo,
+        retry_until: Monotonic,
+    ) -> Self {
+        Self {
+            is_exclusive: false,
+            runs_scripts: false,
+            only_database: None,
             line: line.shared(),
             texts: Vec::new(),
             database,
@@ -177,7 +210,8 @@ impl TransactionRequest {
             steps_ns: 0,
             own_slots: None,
             is_batchable: false,
-            may_delegate: false,
+            is_run: false,
+            follows_push: false,
             accepted_by: None,
             // A blocked command mostly finds nothing, which locks can prove without a log entry.
             needs_locks: matches!(target.waiter, Waiter::Blocked(_)),
@@ -189,68 +223,41 @@ impl TransactionRequest {
         }
     }
 
-    /// Joins MSETs into one with all their pairs, and anything else into an RF.EXEC.
+    /// Joins requests into an RF.EXEC.
     pub fn batch(mut members: Vec<Self>) -> Self {
         if members.len() == 1 {
             return members.remove(0);
         }
-        let first = &members[0];
-        let is_mset = |it: &Self| it.is_blind_write() && it.database == first.database;
-        let (args, database) = if members.iter().all(is_mset) {
-            let calls = members.iter().map(|it| it.args.as_args());
-            let mut joined = joined_mset(calls);
-            if planted!(BatchTakesFirstName) {
-                joined = OwnedArgs::new([first.args.as_args().at(0)]);
-                (members.iter()).for_each(|it| joined.extend(it.args.as_args().from(1)));
-            }
-            (joined, first.database)
-        } else {
-            let mut packing = Packing::default();
-            members.iter().for_each(|member| member.pack(&mut packing));
-            // Each member was checked against `maxmemory`.
-            let packed = packing.take(true).expect("a batch has commands");
-            (packed.args, packed.database)
-        };
-        let mut batch = Self::owning(
-            CommandLine::of(args),
-            database,
-            first.target,
-            first.retry_until,
-        );
+        let (first, is_run) = (&members[0], members.iter().all(|it| it.is_run));
+        let sizes = members.iter().map(|it| it.args.as_args().parts());
+        let (bytes, words) = sizes.fold((0, 0), |sum, it| (sum.0 + it.0.len(), sum.1 + it.1.len()));
+        let mut packing = Packing::with_capacity(0, words, bytes);
+        members.iter().for_each(|member| member.pack(&mut packing));
+        // Each member was checked against `maxmemory`.
+        let packed = packing.take(true).expect("a batch has commands");
+        let new = if is_run { Self::plain } else { Self::owning };
+        let line = CommandLine::of(packed.args);
+        let mut batch = new(line, packed.database, first.target, first.retry_until);
+        batch.is_run = is_run;
         for member in &members {
             let is_new = |text: &&ScriptText| !batch.texts.iter().any(|it| it.sha == text.sha);
             let texts: Vec<_> = member.texts.iter().filter(is_new).cloned().collect();
             batch.texts.extend(texts);
             batch.claims.extend(&member.claims);
+            batch.follows_push |= member.follows_push;
             batch.needs_locks |= member.needs_locks;
         }
-        batch.claims.sort_unstable();
-        batch.claims.dedup();
         batch.members = members;
         batch
     }
 
     fn pack(&self, packing: &mut Packing) {
-        let args = self.args.as_args();
-        if planted!(RewriteKeepsName) {
-            if let Some(sent) = ringfort_commands::sort_as_sent(&args) {
-                return packing.command(self.database, self.command, sent.as_args().from(0));
-            }
-        }
         if self.runs_scripts {
             packing.may_find_keys();
         }
-        if self.command.command.keys_within.is_none() {
-            return packing.command(self.database, self.command, args.from(0));
-        }
-        for item in Items::new(args) {
-            match (item, item.command()) {
-                (Item::Known(reply), _) => packing.known(reply),
-                (_, Some((database, command, args))) => {
-                    packing.command(database, command, args.from(0))
-                }
-                _ => {}
-            }
+        match self.is_run {
+            true => packing.items_of(self.database, self.command, &self.args.as_args()),
+            false => pack(&self.invocation(), packing),
         }
     }
 
@@ -268,22 +275,6 @@ impl TransactionRequest {
             let text = (self.texts.iter()).find(|it| it.sha.eq_ignore_ascii_case(call.at(1)));
             text.map(|it| it.put_into(call))
         })
-    }
-
-    /// Takes this member's reply from those of its batch.
-    pub(super) fn take_reply(&self, replies: &mut ReplyReader) -> Option<Vec<u8>> {
-        if self.command.command.keys_within.is_none() {
-            return replies.value().map(<[u8]>::to_vec);
-        }
-        let items = Items::new(self.args.as_args());
-        let count = items
-            .filter(|it| matches!(it, Item::Known(_) | Item::Command { .. }))
-            .count();
-        let mut reply = format!("*{count}\r\n").into_bytes();
-        for _ in 0..count {
-            reply.extend_from_slice(replies.value()?);
-        }
-        Some(reply)
     }
 
     /// The requests that get a reply: the members of a batch, or this one.
@@ -321,7 +312,8 @@ impl TransactionRequest {
         let (mut replies, mut receipts) = (ReplyReader::new(reply), Vec::new());
         let is_split = self.is_packed_batch() && replies.array().is_some();
         for caller in self.callers() {
-            let own = is_split.then(|| caller.take_reply(&mut replies).unwrap_or_default());
+            let own = is_split
+                .then(|| take_reply(&caller.invocation(), &mut replies).unwrap_or_default());
             if let Some(request) = caller.target.waiter.session_request() {
                 let reply = own.as_deref().unwrap_or(reply);
                 let fits = receipts.len() + reply.len() <= RECEIPTS_BYTES_MAX;
@@ -333,7 +325,7 @@ impl TransactionRequest {
 
     /// Whether it is a batch in which each member has a reply of its own.
     pub(super) fn is_packed_batch(&self) -> bool {
-        !self.members.is_empty() && self.command.command.keys_within.is_some()
+        !self.members.is_empty()
     }
 
     pub(super) fn is_blind_write(&self) -> bool {
@@ -547,6 +539,9 @@ impl TransactionRequest {
     /// The keys whose values are needed, sorted. None if that is all of them.
     pub(super) fn keys_with_values(&self) -> Option<Vec<&[u8]>> {
         let args = self.args.as_args();
+        if matches!(self.command.command.name, "DEL" | "UNLINK" | "EXISTS") {
+            return Some(Vec::new());
+        }
         let others = Terms::places_without_values(&args);
         if others.is_empty() || self.needs_whole_values {
             return None;
@@ -579,6 +574,48 @@ impl TransactionRequest {
     }
 }
 
+pub(super) fn claims_of(cx: &Context, call: &Invocation) -> Vec<Claim> {
+    let mut claims = Vec::new();
+    for_each_key(call.command.command, &call.args, |at, _| {
+        claims.push(Claim::new(cx, slot_of(call.args.at(at))));
+    });
+    claims
+}
+
+/// Adds a command to a packed transaction, or the commands of an EXEC without guards.
+#[inline]
+pub(super) fn pack(call: &Invocation, packing: &mut Packing) {
+    if call.command.command.keys_within.is_none() {
+        return packing.call(call.database, call.command, &call.args);
+    }
+    for item in Items::new(call.args) {
+        match (item, item.command()) {
+            (Item::Known(reply), _) => packing.known(reply),
+            (_, Some((database, command, args))) => packing.call(database, command, &args),
+            _ => {}
+        }
+    }
+}
+
+/// Takes the reply of a call that was [packed](pack) from the replies of the whole.
+#[inline]
+pub(super) fn take_reply<'a>(
+    call: &Invocation,
+    replies: &mut ReplyReader<'a>,
+) -> Option<Cow<'a, [u8]>> {
+    if call.command.command.keys_within.is_none() {
+        return replies.value().map(Cow::Borrowed);
+    }
+    let items = Items::new(call.args);
+    let count = items
+        .filter(|it| matches!(it, Item::Known(_) | Item::Command { .. }))
+        .count();
+    let (header, rest) = (format!("*{count}\r\n"), replies.rest());
+    (0..count).try_for_each(|_| replies.value().map(drop))?;
+    let own = &rest[..rest.len() - replies.rest().len()];
+    Some([header.as_bytes(), own].concat().into())
+}
+
 /// See [`TransactionRequest::own_slots`].
 pub(super) fn slots_of_call(cx: &Context, call: &Invocation) -> Option<SlotSet> {
     let is_limited = call.caller.is_cluster
@@ -598,6 +635,14 @@ fn lists_database(args: &Args) -> bool {
 
 fn runs_scripts(command: &Registered, args: &Args) -> bool {
     command.command.is_scripting() || holds_scripts(command.command, args)
+}
+
+/// Staged commands count as data until they are applied, and `maxmemory` admits a batch as a whole. So it is a small part of that.
+pub(super) fn run_weight_max(cx: &Context) -> usize {
+    match cx.live.maxmemory_bytes as usize / MAXMEMORY_PER_RUN / WEIGHT_BYTES {
+        _ if cx.live.maxmemory_bytes == 0 => RUN_WEIGHT_MAX,
+        weight => weight.clamp(WEIGHT_MAX / 4, RUN_WEIGHT_MAX),
+    }
 }
 
 /// How much of a batch a command takes, in small commands.

@@ -36,6 +36,12 @@ pub(super) struct LargeStep {
 #[cold]
 pub(crate) fn admit(cx: &mut Context, call: &Invocation, group: GroupId, target: ReplyTo) -> bool {
     let (place, now) = (cx.place(group), cx.wait_start());
+    // Its coordinator has lost the connection or given up, so its RF.LOCK may still be waiting.
+    if let Some(id) = id_of(&call.args).filter(|_| call.command.step == Some(StepKind::Release)) {
+        for step in cx.groups[place].locks_mut().withdraw(id) {
+            refuse(cx, step.command, step.target, LOST);
+        }
+    }
     let admission = match refusal_after_restart(cx, call, group) {
         Some(text) => Admission::Refused(text),
         None => cx.groups[place].admit(call, target, now),

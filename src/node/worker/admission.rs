@@ -21,7 +21,7 @@ use crate::scripting::scripts;
 use crate::txn::{multi, pipeline};
 
 /// Commands on the connection that may run before its deferred commands.
-const OVERTAKING: [&str; 6] = ["echo", "multi", "ping", "publish", "select", "unwatch"];
+const OVERTAKING: [&str; 5] = ["echo", "multi", "ping", "select", "unwatch"];
 
 /// A client's command before admission.
 pub(super) struct UncheckedCall<'a> {

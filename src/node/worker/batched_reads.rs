@@ -13,11 +13,13 @@ impl BatchHost for Worker {
 }
 
 impl Worker {
-    /// Whether a command may be batched, or may overtake one that is.
+    /// Whether a command reads a group of this worker that has no replica here.
     #[inline(always)]
-    pub(super) fn concerns_batches(&self, prepared: &PreparedCommand) -> bool {
-        let place = usize::from(prepared.group_place);
+    pub(super) fn is_remote_read(&self, prepared: &PreparedCommand) -> bool {
         prepared.is_here
-            && (!self.cx.groups[place].standing.is_held || self.batched_reads.has_route(place))
+            && prepared.command.is_some_and(|it| it.reads_named_keys)
+            && !self.cx.groups[usize::from(prepared.group_place)]
+                .standing
+                .is_held
     }
 }

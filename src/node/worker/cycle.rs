@@ -101,6 +101,7 @@ impl Worker {
         let now = self.cx.monotonic();
         let is_silent = |node| self.shared.impairments.is_silent(node);
         self.host.notifier.pubsub.on_cycle(now, is_silent);
+        notify::worker_marks::release(self);
         notify::report_gaps(self);
         notify::run_actions(self);
         crate::blocking::on_cycle(self, now);

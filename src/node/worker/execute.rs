@@ -25,7 +25,7 @@ use crate::memory::eviction::driver::{fullness, has_room};
 use crate::metrics::paths::Path;
 use crate::multikey::cost::has_many_keys;
 use crate::multikey::many_keys::{self, KeyLookup};
-use crate::multikey::{gather, planner, random_key, scan, scratch, snapshot_reads, spread};
+use crate::multikey::{gather, planner, random_key, scan, scratch, spread};
 use crate::offload::large_reads;
 use crate::reply::io::{Forwarded, Message};
 use crate::request::invocation::{ClientCall, Invocation};
@@ -36,7 +36,7 @@ use crate::scripting::scripts;
 use crate::txn::multi::{EXEC_OOM, OOM};
 use crate::txn::pipeline::{self, ScriptFacts};
 use crate::txn::{contention, steps};
-use crate::{batched_reads, blocking, forward, search};
+use crate::{blocking, forward, search};
 
 impl Worker {
     /// Plans and runs a command that has passed admission.
@@ -86,34 +86,22 @@ impl Worker {
         prepared: &PreparedCommand,
         group: GroupId,
     ) {
-        let is_sequenced = pipeline::is_sequenced(&self.cx, session);
-        if self.concerns_batches(prepared)
-            && batched_reads::take(self, call, prepared, is_sequenced)
-        {
-            return;
-        }
         let reader = reader_of_key(self, call, prepared);
         session.wrote |= u64::from(call.invocation.command.is_write) * group.bit();
-        let seq =
-            (is_sequenced || session.is_cluster).then(|| self.cx.io.outbox(call.conn).next_place());
-        let is_deferred =
-            is_sequenced && pipeline::takes_simple(self, session, call, (group, prepared.slot));
-        if !is_deferred {
-            self.execute_on_group(call, group, reader, prepared.key());
+        if !matches!(reader, Some(Reader::Here(_))) && pipeline::is_sequenced(&self.cx) {
+            let (place, is_remote_read) = ((group, prepared.slot), self.is_remote_read(prepared));
+            if pipeline::takes_simple(&mut self.cx, session, call, place, is_remote_read) {
+                return;
+            }
         }
-        if let Some(seq) = seq {
-            let has_run = !is_deferred && matches!(reader, Some(Reader::Here(_)));
-            self.cx
-                .io
-                .outbox(call.conn)
-                .note_slot(seq, (!has_run).then_some(prepared.slot));
-        }
+        self.execute_on_group(call, group, reader, prepared.key());
     }
 
     /// Runs a command that has no key or several. It takes `call` by value so that the single-key path need not keep it in memory.
     #[inline(never)]
     fn plan_and_run(&mut self, session: &mut Session, call: ClientCall) {
         let (invocation, call) = (&call.invocation, &call);
+        session.lane = None;
         if many_keys::try_local_keys(self, call) || noop_writes::try_missing_keys(self, call) {
             return pipeline::update_session(&mut self.cx, session, call.conn);
         }
@@ -130,24 +118,15 @@ impl Worker {
         }
         let can_be_deferred = match plan {
             Plan::Group(_) => true,
-            Plan::Split => !many_keys::needs_batches(invocation),
+            Plan::Split => !many_keys::needs_batches(invocation) && !invocation.command.may_wait,
             Plan::Atomic => !has_many_keys(invocation),
             Plan::Script => !scripts::declares_no_keys(invocation),
             Plan::Node | Plan::Blocking | Plan::NoKeys | Plan::Keyspace => false,
         };
-        let must_wait = match plan {
-            _ if can_be_deferred => false,
-            // It may use the keys of any earlier command.
-            Plan::Script if session.is_cluster => self.cx.io.is_waiting(call.conn.key()),
-            Plan::Keyspace if session.is_cluster && invocation.command.is_write => {
-                self.cx.io.is_waiting(call.conn.key())
-            }
-            _ => {
-                pipeline::is_sequenced(&self.cx, session)
-                    && pipeline::must_wait(&mut self.cx, call, plan)
-            }
-        };
-        if must_wait {
+        if !can_be_deferred
+            && pipeline::is_sequenced(&self.cx)
+            && pipeline::must_wait(&mut self.cx, call, plan)
+        {
             return session.run_later(call.wanted);
         }
         match plan {
@@ -165,7 +144,7 @@ impl Worker {
             }
             Plan::Keyspace => self.run_on_keyspace(session, call),
             _ if can_be_deferred
-                && pipeline::takes(self, session, call, plan, ScriptFacts::default()) => {}
+                && pipeline::takes(&mut self.cx, call, plan, ScriptFacts::default()) => {}
             _ => self.execute(call, plan),
         }
         pipeline::update_session(&mut self.cx, session, call.conn);
@@ -370,17 +349,7 @@ impl Worker {
         self.cx.io.stats.changes.add(u64::from(command.is_write));
         self.cx.count(Path::Leader);
         let group = &mut self.cx.groups[place];
-        let added = if command.is_special && snapshot_reads::is_part(command) {
-            self.cx.flush_wanted = true;
-            let Some(read) = snapshot_reads::unwrap(&mut self.cx, invocation, place, target) else {
-                return;
-            };
-            let group = &mut self.cx.groups[place];
-            let added = group
-                .turn
-                .queue_read(database, &read.args, read.command, target);
-            added.inspect(|_| group.turn.mark_snapshot_read())
-        } else if !command.is_write {
+        let added = if !command.is_write {
             group.turn.queue_read(database, args, command, target)
         } else if command.is_writing_script
             || command.may_log_scripts && command.command.name == EXEC_CONFINED
@@ -469,14 +438,23 @@ impl Dispatcher for Worker {
         if command.is_special {
             return self.run_special(invocation, group, target);
         }
+        if let Some(error) = is_step
+            .then(|| self.refusal_of_run(invocation, group))
+            .flatten()
+        {
+            return self
+                .cx
+                .io
+                .complete(target, format!("-{error}\r\n").as_bytes());
+        }
         let cx = &mut self.cx;
         if cx.groups[place].is_locked() && !steps::admit(cx, invocation, group, target) {
             return;
         }
         let is_noop = invocation.args.len() >= command.may_idle_from
             // If a reply without a record is lost, its write looks as if it had yet to run.
-            && (self.identity_of(command, &target).is_none() || planted!(NoOpNotLogged))
-            && !self.cx.io.follows_others(&target)
+            && (self.identity_of(command, &target).is_none() && !self.cx.io.follows_others(&target)
+                || planted!(NoOpNotLogged))
             && self.local_read(place, group) == LocalRead::Now
             && noop_writes::answer_target(&mut self.cx, invocation, place, key, target);
         if !is_noop {

@@ -288,6 +288,7 @@ mod tests {
                 session: 0,
                 report_from: Default::default(),
                 is_one_group: false,
+                follows: false,
             },
             ..ReplyTo::NOBODY
         };

@@ -11,8 +11,8 @@ use crate::blocking;
 use crate::context::Dispatcher;
 use crate::forward::misrouted::{concerns_records, is_stranded_script, MISROUTED, SPLIT_APART};
 use crate::forward::{self, inbound};
-use crate::multikey::spread::send_parts;
-use crate::multikey::{planner, scan, snapshot_reads, stream_reads};
+use crate::multikey::spread::{in_parts, send_parts};
+use crate::multikey::{planner, scan, snapshot_reads};
 use crate::raft::leadership;
 use crate::reply::collector::{Join, NEWER};
 use crate::request::invocation::Invocation;
@@ -55,7 +55,7 @@ impl Worker {
         }
         if self.cx.reader.fine_map.version() != old.fine_map.version() {
             self.cx.io.is_one_group = self.cx.reader.fine_map.sole().is_some();
-            self.cx.io.note_division(self.cx.order());
+            self.cx.io.forget_lanes();
         }
         if has_split {
             let reader = &self.cx.reader;
@@ -162,13 +162,10 @@ impl Worker {
                 let parts = groups.into_iter().map(part).collect();
                 send_parts(self, call, parts, Join::Merge(merge), target);
             }
-            // It may have to be repeated, and would then see its connection's later writes.
-            _ if snapshot_reads::applies_to(&self.cx, call.command) => {
-                self.cx.complete_error(target, SPLIT_APART);
+            // Its connection waits for it.
+            (_, Plan::Split, _) if planner::is_bookkeeping(call.command) => {
+                in_parts(self, call, target)
             }
-            // For the same reason, it cannot take several rounds.
-            (_, Plan::Split, Spread::EachStream) => stream_reads::send_each(self, call, target),
-            (_, Plan::Split, _) => planner::send(self, call, plan, target),
             // It was planned before this node knew of the split. As a transaction, it could be
             // overtaken by the commands that its connection has sent since.
             _ => self.cx.complete_error(target, SPLIT_APART),

@@ -25,10 +25,6 @@ impl MultiKeyHost for Worker {
         txn::transact(self, invocation, target);
     }
 
-    fn read_in_batches(&mut self, reads: crate::multikey::merged_reads::MergedReads) {
-        crate::batched_reads::mgets::start(self, reads);
-    }
-
     fn after_writes(&mut self, task: impl FnOnce(&mut Self) + Send + 'static) {
         // Unlike `flush`, this does not wait for offloaded writes or run them on the worker.
         self.end_turn(false);

@@ -20,6 +20,7 @@ use crate::clients::OpenConn;
 use crate::context::Dispatcher;
 use crate::multikey::own_slots::own_slots;
 use crate::notify;
+use crate::reply::sequencer::Lane;
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::scripting::{denials, speculation};
@@ -62,13 +63,18 @@ impl Worker {
     pub(super) fn run_on_node(&mut self, session: &mut Session, call: &ClientCall) {
         let (command, args) = (call.invocation.command, call.invocation.args);
         let flags = command.command.flags;
-        if flags.has(Flags::AFTER_OTHERS) && self.cx.io.is_waiting(call.conn.key()) {
+        let is_publish = matches!(command.command.name, "PUBLISH" | "SPUBLISH");
+        if flags.has(Flags::AFTER_OTHERS) {
             // A subscriber's own messages have to follow the reply.
-            let may_defer = command.full_name == "publish" && !session.subscribed.is_any();
-            if !may_defer || !pipeline::takes_message(&mut self.cx, session, call) {
-                session.run_later(call.wanted);
+            let is_message = is_publish && !session.subscribed.is_any();
+            let lane = if is_message {
+                Lane::Messages
+            } else {
+                Lane::Alone
+            };
+            if !pipeline::may_enter(&mut self.cx, call.conn, lane) {
+                return session.run_later(call.wanted);
             }
-            return;
         }
         if command.full_name == "info" {
             session.pending = Some(Pending::Info(OwnedArgs::copy_of(&args)));
@@ -99,7 +105,17 @@ impl Worker {
         let switched_on = session.replies == ReplyMode::On && command.full_name == "client|reply";
         let wanted = call.wanted || switched_on || flags.has(Flags::PUSHES);
         let needs_barrier = self.spread_changed_settings();
-        notify::answer(self, session, call.conn, wanted, &out, needs_barrier);
+        notify::answer(
+            self,
+            session,
+            call.conn,
+            wanted,
+            &out,
+            notify::Answered {
+                needs_barrier,
+                is_publish,
+            },
+        );
         self.cx.io.buffers.give_back(out);
         notify::run_actions(self);
         run_deferred(self);

@@ -22,6 +22,7 @@ impl Worker {
         part: &mut PipelinePart,
     ) -> Option<LargeWriteTarget> {
         session.is_ordered = self.cx.io.outbox(conn).is_constrained();
+        session.lane = None;
         let prepared = part.requests[0].prepared;
         // The checks are the same for a key of another worker.
         part.requests[0].prepared.is_here = true;

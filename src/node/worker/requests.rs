@@ -8,7 +8,6 @@ use ringfort_protocol::{Args, OwnedArgs, Span};
 use super::admission::UncheckedCall;
 use super::turn::TURN_BYTES_MAX;
 use super::Worker;
-use crate::batched_reads;
 use crate::clients::{Client, OpenConn};
 use crate::dispatch::fast_path::FastPath;
 use crate::membership::delayed_flush::FLUSH_OVERDUE;
@@ -70,6 +69,11 @@ impl Worker {
         self.sampler.sample_part(&self.cx, session, part);
         self.cx.io.client_database = session.database;
         let count = part.requests.len();
+        // A master's slots are normally in one group.
+        let one_group_from = match self.cx.io.is_one_group || session.is_cluster {
+            true => 0,
+            false => one_group_from(part),
+        };
         // The requests before this one are known to pass the session's checks.
         let mut admitted = 0;
         for (at, request) in part.requests.iter().enumerate() {
@@ -78,6 +82,7 @@ impl Worker {
             }
             let caller = Caller {
                 is_last: at + 1 == count,
+                has_other_groups_next: at < one_group_from,
                 ..Caller::of(session)
             };
             let (args, prepared, shared) = (part.args(at), &request.prepared, &self.shared);
@@ -148,10 +153,6 @@ impl Worker {
                 || flags.has(Flags::RESTORES)
                 || session.is_own && command.command.name == FLUSH_ONCE
         });
-        if let Some(command) = command.filter(|it| !self.batched_reads.is_empty() && !it.is_simple)
-        {
-            batched_reads::make_way(self, conn.key(), command, &args());
-        }
         let checks = checks.with_those_of(command);
         let mut wanted = true;
         if !checks.is_empty() || command.is_none() {
@@ -328,6 +329,20 @@ impl Worker {
             }
         }
     }
+}
+
+/// The position from which all requests of a part are known to concern the same group, or none.
+pub(super) fn one_group_from(part: &PipelinePart) -> usize {
+    let mut on_groups = (part
+        .requests
+        .iter()
+        .map(|it| &it.prepared)
+        .enumerate()
+        .rev())
+    .filter(|(_, it)| it.command.is_some_and(|it| it.runs_on_groups));
+    let last = on_groups.next().and_then(|it| it.1.group());
+    let other = on_groups.find(|(_, it)| last.is_none() || it.group() != last);
+    other.map_or(0, |it| it.0 + 1)
 }
 
 #[cfg(test)]

@@ -2,8 +2,9 @@
 //! Each thread builds its own entries and submits them once per turn. A batch that cannot simply
 //! join its group's turn takes the general path, write by write.
 
-use ringfort_cluster::MapVersion;
+use ringfort_cluster::{GroupId, MapVersion};
 
+use super::requests::one_group_from;
 use super::Worker;
 use crate::clients::ConnKey;
 use crate::context::{Context, Dispatcher};
@@ -12,6 +13,7 @@ use crate::group::staged::StagedWrites;
 use crate::memory::eviction::driver::has_room;
 use crate::metrics::paths::Path;
 use crate::reply::io::Forwarded;
+use crate::reply::sequencer::Lane;
 use crate::request::invocation::Invocation;
 use crate::request::reader::{PreparedCommand, RequestReader};
 use crate::request::target::{ReplyTo, Seq, Waiter};
@@ -34,8 +36,8 @@ pub struct ThreadTurn {
     groups: Vec<StagedWrites>,
     /// The places that have staged writes.
     dirty: Vec<u16>,
-    /// Each run of writes, in order: its connection and length.
-    runs: Vec<(ConnKey, u32)>,
+    /// Each run of writes, in order: its connection, group and length.
+    runs: Vec<(ConnKey, GroupId, u32)>,
     bytes: usize,
     /// Whether a staged write may use more memory.
     grows: bool,
@@ -74,7 +76,7 @@ impl ThreadTurn {
     }
 
     pub fn clients(&self) -> impl Iterator<Item = ConnKey> + '_ {
-        self.runs.iter().map(|(conn, _)| *conn)
+        self.runs.iter().map(|it| it.0)
     }
 
     /// Stages requests from `from` on while they are simple writes. Returns how many.
@@ -96,10 +98,16 @@ impl ThreadTurn {
         } else if self.map_version != first.prepared.map_version {
             return 0;
         }
+        // Between groups, only the sequencer keeps the order. It also lets a write wait for the rest of its pipeline.
+        let (session, group) = (&requester.session, first.prepared.group);
+        let is_in_lane = || {
+            session.lane == Some((self.map_version, group))
+                && (session.is_cluster || one_group_from(part) <= from)
+        };
+        if !thread.may_stage(self.map_version, is_in_lane) {
+            return 0;
+        }
         thread.begin(requester.slice);
-        let order = thread
-            .order(self.map_version)
-            .filter(|_| !requester.session.is_cluster);
         let (conn, run) = (requester.conn, (self.runs.len() as u64) << 32);
         let count = path.each_simple(requester.session, part, from, |at, prepared, invocation| {
             let next = part.requests.get(at + PREFETCH_AHEAD);
@@ -114,9 +122,9 @@ impl ThreadTurn {
                 uses: conn.uses,
                 seq: Seq(run | (at - from) as u64),
                 is_one_group: false,
+                follows: true,
             };
-            let is_signal = order.is_some_and(|it| it.counts_as_signal(invocation.command.signals));
-            if !prepared.is_simple_write() || is_signal {
+            if !prepared.is_simple_write() || prepared.group != group {
                 return false;
             }
             // A write that takes the general path is compressed there.
@@ -141,7 +149,7 @@ impl ThreadTurn {
             )
         });
         if count > 0 {
-            self.runs.push((conn, count as u32));
+            self.runs.push((conn, group, count as u32));
         }
         count
     }
@@ -191,7 +199,15 @@ impl ThreadTurn {
         worker.take_up_changes();
         // A group without pending writes takes the batch without copying it.
         worker.end_turn_before();
-        let reserve = |(conn, count)| reserve_replies(&mut worker.cx, conn, count);
+        let is_current = self.map_version == worker.cx.reader.fine_map.version();
+        let reserve = |(conn, group, count)| {
+            let lane = if is_current {
+                Lane::Group(group)
+            } else {
+                Lane::Alone
+            };
+            reserve_replies(&mut worker.cx, conn, lane, count)
+        };
         let first_seqs: Vec<u64> = self.runs.drain(..).map(reserve).collect();
         (self.bytes, self.number) = (0, self.number + 1);
         let grows = std::mem::take(&mut self.grows);
@@ -216,9 +232,7 @@ impl ThreadTurn {
             });
             worker.sampler.sample_writes(&worker.cx, writes);
             let (was_idle, count) = (worker.cx.groups[place].is_idle(), writes.len());
-            let joins = may_join
-                && worker.accepts_writes_at_once(place, group)
-                && (worker.batched_reads.is_empty() || !worker.batched_reads.has_route(place));
+            let joins = may_join && worker.accepts_writes_at_once(place, group);
             if let Some(Some(bytes)) = joins.then(|| worker.cx.groups[place].turn.join(writes)) {
                 worker.cx.io.stats.changes.add(count as u64);
                 worker.cx.io.stats.count_path(Path::StagedWrite, count);
@@ -228,9 +242,6 @@ impl ThreadTurn {
             self.backoff[place] = BACKOFF_WRITES;
             for at in 0..writes.len() {
                 let (write, args) = writes.get(at);
-                if let Some((conn, _)) = write.target.waiter.client() {
-                    crate::batched_reads::make_way(worker, conn, write.command, &args);
-                }
                 if let Some(write) = Forwarded::again(write, &args, group) {
                     worker.run_forwarded(&write);
                 }
@@ -241,19 +252,18 @@ impl ThreadTurn {
 }
 
 /// Reserves `count` replies of a connection, unless it is closed and forgotten. Returns the first one's number.
-fn reserve_replies(cx: &mut Context, conn: ConnKey, count: u32) -> u64 {
+fn reserve_replies(cx: &mut Context, conn: ConnKey, lane: Lane, count: u32) -> u64 {
     cx.io.lend_buffer(conn);
     let Some(outbox) = cx.io.open_or_lingering(conn) else {
         return 0;
     };
     let first = outbox.next_place().0;
-    for _ in 1..count {
+    if !outbox.enter(lane, true) {
+        outbox.sequencer.lane = Lane::Alone;
+    }
+    for _ in 0..count {
         outbox.reserve(true);
     }
-    outbox
-        .sequencer
-        .note_writes(outbox.replies(), outbox.next_place());
-    outbox.reserve(true);
     first
 }
 

@@ -9,7 +9,7 @@ use crate::memory::eviction;
 use crate::multikey::snapshot_reads;
 use crate::offload::{large_applies, large_reads, large_writes};
 use crate::scripting::{denials, speculation};
-use crate::txn::{self, batches, pipeline, steps};
+use crate::txn::{self, batches, runs, steps};
 use crate::{blocking, notify, raft};
 
 /// A turn ends early when its entries exceed this, even if they would be held back.
@@ -125,7 +125,7 @@ impl Worker {
         if self.forwarding.needs_retry {
             retry_held(self);
         }
-        pipeline::release(self);
+        runs::release(self);
         batches::begin_due(self);
         let is_written = self.commit_timed(may_wait);
         while self.blocking.has_work(&self.cx) {
@@ -153,6 +153,9 @@ impl Worker {
         }
         if !self.cx.io.queues.key_events.is_empty() {
             notify::events::publish(self);
+        }
+        if self.host.notifier.pubsub.has_unconfirmed() {
+            notify::confirm_messages(self);
         }
         if self.shared.interests.is_monitored() {
             notify::monitor::report_script_calls(self);

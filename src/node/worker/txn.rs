@@ -1,29 +1,74 @@
 //! Connects transactions and scripts to the rest of the worker.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::clients::OpenConn;
 use crate::reply::io::Forwarded;
 use ringfort_cluster::GroupId;
+use ringfort_commands::for_each_key;
+use ringfort_commands::internal::staged::commands_of;
 use ringfort_commands::scripting::{Functions, WhenFull};
+use ringfort_commands::steps::{StageHead, StepKind};
 use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::transactions::Aside;
-use ringfort_commands::{ClientReach, Host, Registered, Session, Topic};
-use ringfort_protocol::{Args, Reply};
+use ringfort_commands::{Host, Registered, Session, Topic};
+use ringfort_protocol::Args;
 
 use super::Worker;
-use crate::context::Context;
+use crate::batched_reads::{self, runs::Attempt};
+use crate::context::{Context, Dispatcher};
 use crate::dispatch::observe;
+use crate::forward::ForwardHost;
 use crate::memory::eviction::driver::{fullness, Fullness};
+use crate::reply::sequencer::Queue;
 use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::plan::Plan;
-use crate::request::target::ReplyTo;
+use crate::request::target::{ConnKey, ReplyTo};
 use crate::scripting::{scripts, speculation, ScriptHost};
 use crate::txn::driver::Transactions;
-use crate::txn::multi::{is_script, ExecHost};
+use crate::txn::multi::{is_script, ExecHost, OOM};
 use crate::txn::offload::{Work, Worked};
+use crate::txn::runs::is_push;
 use crate::txn::{exec_messages, TxnHost};
+
+const AWAITED: &str =
+    "RF.AWAITED clients are blocked on a key that the run pushes to and then uses";
+
+impl Worker {
+    /// The error for the RF.STAGE of a run whose commands this leader would treat differently one by one. They are then sent that way.
+    pub(super) fn refusal_of_run(
+        &mut self,
+        step: &Invocation,
+        group: GroupId,
+    ) -> Option<&'static str> {
+        let is_stage = step.command.step == Some(StepKind::Stage);
+        let head = StageHead::of(&step.args).filter(|it| is_stage && it.is_run)?;
+        let (mut has_room_in, mut pushed) = (None, BTreeSet::new());
+        for (database, command, args) in commands_of(&step.args) {
+            let is_new = command.takes_memory && has_room_in.replace(database) != Some(database);
+            if is_new && !self.admits_growth(database) {
+                return Some(OOM);
+            }
+            let mut is_early = false;
+            if head.follows_push && self.blocking.is_used() {
+                for_each_key(command.command, &args, |at, _| {
+                    let key = (database, args.at(at));
+                    if !is_push(command) {
+                        is_early |= pushed.contains(&key);
+                    } else if self.blocking.waiters.wait_for(group, key) {
+                        pushed.insert(key);
+                    }
+                });
+            }
+            if is_early {
+                return Some(AWAITED);
+            }
+        }
+        None
+    }
+}
 
 impl TxnHost for Worker {
     #[inline]
@@ -59,15 +104,13 @@ impl TxnHost for Worker {
         Worker::execute(self, call, plan);
     }
 
-    fn publish(&mut self, call: &Forwarded) {
-        let (args, mut reply) = (call.args.as_args(), Vec::new());
-        self.cx.io.start_clock();
-        let receivers =
-            (self.host).publish(ClientReach::Cluster, Topic::Channel, args.at(1), args.at(2));
-        Reply::new(&mut reply, call.target.proto).int(receivers as i64);
-        (self.cx.io).count_reply(call.command, &args, call.database, &reply, &call.target);
-        self.cx.io.complete(call.target, &reply);
-        crate::notify::run_actions(self);
+    fn read_at_replicas(&mut self, conn: ConnKey, queue: &mut Queue, count: usize) -> Attempt {
+        batched_reads::runs::start(self, conn, queue, count)
+    }
+
+    fn unreachable_groups(&mut self) -> Vec<GroupId> {
+        let (forwarding, links) = self.forwarding();
+        forwarding.unreachable_groups(&links)
     }
 }
 

@@ -75,13 +75,8 @@ impl Databases {
         }
     }
 
-    /// A subset with copies of these keys, on which commands behave as they would here.
-    pub fn copies<'a>(
-        &mut self,
-        keys: impl Iterator<Item = (u16, &'a [u8])> + Clone,
-        now: Timestamp,
-    ) -> Databases {
-        let numbers = keys.clone().map(|key| key.0);
+    /// An empty subset of these databases. On copies of keys in it, commands behave as they would here.
+    pub fn copies(&self, numbers: impl Iterator<Item = u16> + Clone) -> Databases {
         let mut copies = Databases::subset(numbers, self.count(), self.seed, self.limits);
         for (number, copy) in copies.numbers().into_iter().zip(&mut copies.keyspaces) {
             let original = &self.keyspaces[self.position(number)];
@@ -90,20 +85,16 @@ impl Databases {
         }
         copies.wall_ahead_ms = self.wall_ahead_ms;
         copies.show_emptied_hashes(self.shows_emptied_hashes);
-        keys.for_each(|(database, key)| self.copy_into(&mut copies, database, key, now));
         copies
     }
 
-    /// Adds another key to the result of [`Databases::copies`], which must include its database.
+    /// Adds a key, with its version, to the result of [`Databases::copies`], which must include its database.
     pub fn copy_into(&mut self, copies: &mut Databases, database: u16, key: &[u8], now: Timestamp) {
         // Not `keyspace_mut`: only one replica does this, so it must not mark a database as used.
         let at = self.position(database);
         let keyspace = &mut self.keyspaces[at];
         self.touched.note(database, keyspace);
-        if let Some((held, access)) = keyspace.lend(key, now).zip(keyspace.access_of(key, now)) {
-            copies.keyspace_mut(database).set_held(key, held, now);
-            copies.keyspace(database).set_access_of(key, access, now);
-        }
+        keyspace.lend_to(copies.keyspace_mut(database), key, now, |_| {});
     }
 
     /// A keyspace with these keys as they are now. Large values are shared with it. `added` gets each value.
@@ -145,8 +136,10 @@ mod tests {
     fn copies_have_only_the_databases_of_their_keys() {
         let mut databases = Databases::new(1000, (1, 2), Limits::default());
         (databases.keyspace_mut(700)).set_str(b"k", b"v", Deadline::None, NOW);
-        let keys = [700, 3, 700].map(|number| (number, &b"k"[..]));
-        let mut copies = databases.copies(keys.into_iter(), NOW);
+        let mut copies = databases.copies([700, 3, 700].into_iter());
+        for number in [700, 3] {
+            databases.copy_into(&mut copies, number, b"k", NOW);
+        }
         assert_eq!((copies.count(), copies.iter().count()), (1000, 2));
         assert!(copies.includes(3) && !copies.includes(0));
         assert!(copies.keyspace(700).get(b"k", NOW).is_some());

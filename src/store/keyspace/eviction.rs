@@ -191,7 +191,7 @@ impl Keyspace {
         }
     }
 
-    fn prefetch_all(&self, hashes: impl Iterator<Item = u64> + Clone) {
+    pub fn prefetch_all(&self, hashes: impl Iterator<Item = u64> + Clone) {
         hashes.clone().for_each(|hash| self.prefetch_segment(hash));
         let places = hashes.filter_map(|hash| Some((hash, self.prefetch_place(hash)?)));
         for (hash, place) in places.collect::<SmallVec<[_; PREFETCHED]>>() {

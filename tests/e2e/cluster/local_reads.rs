@@ -20,11 +20,16 @@ fn hits_elsewhere(cluster: &TestCluster) -> u64 {
     hits(1) + hits(2)
 }
 
+/// Visits every key together with the next one.
+fn for_each_key(mut visit: impl FnMut(&str, &str)) {
+    (0..KEYS).for_each(|n| visit(&format!("k{n}"), &format!("k{}", (n + 1) % KEYS)));
+}
+
 /// Waits until the first node answers a read of every key by itself.
 fn until_local(cluster: &TestCluster, what: &str, mut read: impl FnMut(&str, &str)) {
     until(&format!("{what} is answered locally"), || {
         let before = hits_elsewhere(cluster);
-        (0..KEYS).for_each(|n| read(&format!("k{n}"), &format!("k{}", (n + 1) % KEYS)));
+        for_each_key(&mut read);
         hits_elsewhere(cluster) == before
     });
 }
@@ -86,10 +91,15 @@ fn check_local_reads(share_groups: &str) {
         let replies = pipeline(&mut here, &format!("MGET {key} {next}\r\n"), 3);
         assert_eq!(replies, ["*2", "v", "v"]);
     });
-    until_local(&cluster, "a read behind a write", |key, _| {
+    let behind_a_write = |key: &str, _: &str| {
         let replies = pipeline(&mut here, &format!("SET other 1\r\nGET {key}\r\n"), 2);
         assert_eq!(replies, ["+OK", "v"]);
-    });
+    };
+    match share_groups {
+        "yes" => until_local(&cluster, "a read behind a write", behind_a_write),
+        // Between groups, it commits together with that write.
+        _ => for_each_key(behind_a_write),
+    }
     until_local(&cluster, "a read-only script", |key, next| {
         assert_eq!(ask(&mut here, &["EVAL_RO", GET, "1", key]), "v");
         // In the only group, a script with undeclared keys runs at the leader.

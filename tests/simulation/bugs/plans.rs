@@ -19,7 +19,7 @@ impl Bug {
         (plan.founders, plan.spares, plan.shards) = (VOTERS, 0, 1);
         (plan.calm_at, plan.fault_every) = (10 * SECOND, 700 * MILLISECOND);
         (plan.watchers, plan.pipeliners, plan.two_phase_machines) = (0, 0, 0);
-        (plan.has_large_values, plan.is_strict, plan.expiry_readers) = (false, false, 0);
+        (plan.has_large_values, plan.historians, plan.expiry_readers) = (false, 0, 0);
         (plan.downtime_ms_max, plan.splits) = (1000, 0);
         (plan.idle_us, plan.refuses_when_cut) = (0, false);
         (plan.first_fault_at, plan.clock_skew_us) = (SECOND, 100 * MILLISECOND);
@@ -188,6 +188,13 @@ impl Bug {
                     plan.settings.add("local-reads", &["no"]);
                     (plan.pipeliners, plan.fault_every) = (10, 100 * MILLISECOND);
                 }
+                if self == NoOpNotLogged {
+                    // The leader must be idle, or it logs the write anyway.
+                    let choice = plan.seed as usize;
+                    (plan.shards, plan.pipeliners) = (1, 1 + choice % 3);
+                    plan.fault_every = [60, 200][choice % 2] * MILLISECOND;
+                    (plan.has_subscribers, plan.calm_at) = (false, 15 * SECOND);
+                }
                 vec![LinkReset]
             }
             AnswerBeforeWrite | AnswerBeforeSync => {
@@ -248,49 +255,33 @@ impl Bug {
                 plan.calm_at = 4 * SECOND;
                 vec![Transfer]
             }
-            BatchSeesHalf | BatchedReadOvertaken => {
+            AgeIgnored
+            | ChangeIgnored
+            | LanesOvertake
+            | RunOvertakes
+            | LockedCommandOvertaken
+            | DeleteInParts => {
                 (plan.founders, plan.replicas, plan.shards, plan.workers_max) =
                     (VOTERS + 2, VOTERS, 3, 1);
-                (plan.think_us, plan.calm_at) = (60 * MILLISECOND, 6 * SECOND);
-                // A whole transaction must fit into the delay of one batch.
+                (plan.historians, plan.clients) = (6, 0);
+                (plan.think_us, plan.calm_at) = (40 * MILLISECOND, 6 * SECOND);
+                // Two writes must fit into the delay of one read.
                 plan.network.delay_us = (50, 500);
-                (plan.network.late_per_mille, plan.network.late_us_max) = (150, 120 * MILLISECOND);
-                match self {
-                    BatchSeesHalf => (plan.has_transactions, plan.clients) = (true, 6),
-                    _ => (plan.pipeliners, plan.clients) = (8, 0),
-                }
-                vec![Partition]
-            }
-            DelegateOvertakesRead => {
-                (plan.pipeliners, plan.clients, plan.shards) = (6, 0, 3);
-                (plan.think_us, plan.calm_at) = (30 * MILLISECOND, 4 * SECOND);
-                (plan.founders, plan.network.delay_us) = (VOTERS + 2, (50, 8 * MILLISECOND));
-                vec![Partition]
-            }
-            OneGroupReordered | OneGroupReadNotLogged => {
-                plan.keep_one_group();
-                (plan.pipeliners, plan.clients, plan.workers_max) = (8, 0, 1);
-                (plan.think_us, plan.calm_at) = (10 * MILLISECOND, 6 * SECOND);
-                plan.network.delay_us = (MILLISECOND, 8 * MILLISECOND);
-                (plan.downtime_ms_max, plan.fault_every) = (100, 100 * MILLISECOND);
-                if self == OneGroupReordered {
-                    plan.fault_every = SECOND;
-                } else {
+                (plan.network.late_per_mille, plan.network.late_us_max) = (100, 120 * MILLISECOND);
+                if self == LanesOvertake {
+                    // A pipeline that arrives at once is deferred as a whole.
+                    plan.kernel.window_bytes = 48;
+                } else if self == LockedCommandOvertaken {
+                    (plan.historians, plan.think_us) = (8, 10 * MILLISECOND);
                     plan.settings.add("local-reads", &["no"]);
                 }
-                vec![LinkReset]
+                vec![Transfer]
             }
-            DividedGroupReordered => {
-                plan.regroup_three_nodes();
-                (plan.pipeliners, plan.clients, plan.shards) = (8, 0, 2);
-                (plan.think_us, plan.calm_at) = (10 * MILLISECOND, 8 * SECOND);
-                plan.network.delay_us = (MILLISECOND, 8 * MILLISECOND);
-                vec![LinkReset]
-            }
-            SignalOvertakes | TransactionOvertaken => {
-                (plan.pipeliners, plan.clients, plan.shards) = (2, 0, 2);
-                (plan.think_us, plan.calm_at) = (30 * MILLISECOND, 6 * SECOND);
-                vec![Transfer, LeaderCutOff]
+            PublishAnsweredEarly => {
+                (plan.has_subscribers, plan.think_us, plan.clients) = (true, 10 * MILLISECOND, 1);
+                (plan.first_fault_at, plan.calm_at) = (4 * SECOND, 5 * SECOND);
+                plan.network.delay_us = (MILLISECOND, 20 * MILLISECOND);
+                vec![Transfer]
             }
             // A command must arrive between a commit and its completion at another shard.
             LockedKeyRead | LocksEndBeforeApply => {

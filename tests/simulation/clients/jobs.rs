@@ -1,6 +1,5 @@
 //! A pipeline writes the data of a job and then announces it. Whoever learns of the job must find
-//! its data, unless that write has failed. By default only a signal such as RPUSH keeps this order;
-//! under `pipeline-order strict`, or in a single group, any two commands do.
+//! its data, unless that write has failed.
 
 use std::collections::BTreeSet;
 
@@ -43,8 +42,8 @@ pub struct Jobs {
     data: String,
     /// One list in the shard of the data, and one in another shard.
     queues: [String; 2],
-    /// In full order: two strings in different shards, to which jobs are appended in turn.
-    logs: Option<[String; 2]>,
+    /// Two strings in different shards, to which jobs are appended in turn.
+    logs: [String; 2],
     /// Two more such strings, and the calls that have appended to each.
     marks: [String; 2],
     crossings: [Vec<Crossing>; 2],
@@ -60,7 +59,7 @@ impl Jobs {
         Self {
             data: key("data", 0),
             queues: pair("jobs"),
-            logs: plan.has_full_order().then(|| pair("log")),
+            logs: pair("log"),
             marks: pair("mark"),
             crossings: Default::default(),
             written: BTreeSet::new(),
@@ -74,7 +73,7 @@ impl Jobs {
 
     pub fn next(&self, job: Job, rng: &mut SimRng) -> Request {
         let (mut commands, announcement) = match &self.logs {
-            Some(_) if rng.one_in(3) => {
+            _ if rng.one_in(3) => {
                 let side = rng.index(2);
                 let read = words(&format!("STRLEN {}", self.marks[1 - side]));
                 let write = words(&format!("APPEND {} x", self.marks[side]));
@@ -84,12 +83,12 @@ impl Jobs {
                 );
                 return Request { commands, call };
             }
-            Some([data, announced]) if rng.one_in(3) => {
+            [data, announced] if rng.one_in(3) => {
                 let commands = [announced, data].map(|key| words(&format!("GET {key}")));
                 let (commands, call) = (commands.into(), Call::Job(JobCall::ReadBoth));
                 return Request { commands, call };
             }
-            Some([data, announced]) if rng.one_in(2) => (
+            [data, announced] if rng.one_in(2) => (
                 vec![words(&format!("APPEND {data} {job},"))],
                 format!("APPEND {announced} {job},"),
             ),
@@ -144,7 +143,7 @@ impl Jobs {
             (JobCall::Claim(job), [Some(_)]) => _ = self.missed.insert(job),
             (JobCall::ReadBoth, [Some(announced), Some(data)]) => {
                 self.missed.extend(&jobs_in(announced) - &jobs_in(data));
-                context.count("strict reads", 1);
+                context.count("announced data read", 1);
             }
             (
                 JobCall::Cross(side),

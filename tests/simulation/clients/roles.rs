@@ -21,6 +21,8 @@ pub enum Role {
     ExpiryReader,
     /// Sends pipelines whose commands depend on their order.
     Pipeliner,
+    /// Sends random pipelines, which are checked together with those of the others.
+    Historian,
     /// Reads what the pipeliners increment.
     MonotonicReader,
     /// Writes documents and searches them.
@@ -65,6 +67,7 @@ impl Role {
             ))
             .chain(std::iter::repeat_n(Self::ExpiryReader, plan.expiry_readers))
             .chain(std::iter::repeat_n(Self::Pipeliner, plan.pipeliners))
+            .chain(std::iter::repeat_n(Self::Historian, plan.historians))
             .chain((0..2).map(Self::JobTaker).filter(|_| plan.pipeliners > 0))
             .chain(plan.cache_policy.map(|_| Self::Cache))
             .chain(plan.has_monotonic_reader.then_some(Self::MonotonicReader))

@@ -4,6 +4,7 @@ use ringfort_cluster::sim::SimRng;
 
 use super::connection::Connection;
 use super::databases::{DatabaseCall, OwnDatabases};
+use super::histories::{Histories, HistoryCall};
 use super::jobs::{JobCall, Jobs};
 use super::ledger::{Ledger, LedgerCall};
 use super::monotonic::{self, MonotonicReads};
@@ -27,6 +28,7 @@ pub struct Workloads {
     ledger: Option<Ledger>,
     pub(super) queues: Queues,
     jobs: Jobs,
+    histories: Histories,
     short_lived: ShortLived,
     searches: Searches,
     databases: OwnDatabases,
@@ -48,6 +50,7 @@ pub(super) enum Call {
     Twins(TwinsCall),
     Watch(WatchCall),
     Job(JobCall),
+    History(HistoryCall),
     Pipeline(Vec<PipelineStep>),
     Monotonic(MonotonicReads),
     /// With the number of the client among those of the swarm.
@@ -83,6 +86,7 @@ impl Workloads {
             ledger: plan.has_transactions.then(|| Ledger::new(plan)),
             queues: Queues::new(plan),
             jobs: Jobs::new(plan),
+            histories: Histories::default(),
             short_lived: ShortLived::default(),
             searches: Searches::default(),
             databases: OwnDatabases::default(),
@@ -156,6 +160,10 @@ impl Workloads {
             }
             (Role::Pipeliner, _) if rng.one_in(2) => self.jobs.next(unique, rng),
             (Role::Pipeliner, _) => pipelines::next(tags, self.jobs.data_key(), unique, rng),
+            (Role::Historian, _) => {
+                self.histories
+                    .next(tags, !context.plan.has_single_failures, rng)
+            }
             (Role::JobTaker(queue), _) => self.jobs.take(queue),
             (Role::MonotonicReader, _) => monotonic::next(tags, rng),
             (Role::ClusterClient, _) => self.slot_maps.next(unique, now, rng),
@@ -224,6 +232,10 @@ impl Workloads {
                 let next = self.jobs.record(*call, replies, context);
                 next.map(|next| follow_up = next)
             }
+            Call::History(call) => {
+                self.histories.record(call, replies);
+                Ok(())
+            }
             Call::Pipeline(steps) => pipelines::record(steps, replies, context),
             Call::Monotonic(reads) => monotonic::record(reads, replies, context),
             Call::Swarm(client, steps) => self.swarm.record(*client, steps, replies, context),
@@ -259,6 +271,7 @@ impl Workloads {
     pub fn check(&self, context: &mut Context) -> Result<(), String> {
         self.registers.check(context)?;
         self.queues.check(context)?;
+        self.histories.check(context)?;
         self.ledger.as_ref().map_or(Ok(()), Ledger::check)
     }
 }

@@ -120,6 +120,8 @@ fn reads_go_on_when_their_replica_hangs_or_dies() {
 
 #[test]
 fn wide_msets_of_all_nodes_commit_and_are_never_seen_in_part() {
+    // Narrower ones are delegated.
+    const KEYS: usize = 300;
     simulated(|| {
         let (cluster, _) = TestCluster::start_four(&[("--auto-split", "no")]);
         let mut clients = [0, 1, 2, 3].map(|it| cluster.connect(it));
@@ -147,7 +149,7 @@ fn wide_msets_of_all_nodes_commit_and_are_never_seen_in_part() {
         let total = |name: &str| (0..4).map(|at| cluster.metric(at, name)).sum::<f64>();
         assert!(total("ringfort_transactions_total") >= 160.0);
         assert!(total("ringfort_transaction_conflicts_total") >= 1.0);
-        assert!(total(r#"ringfort_command_paths_total{path="queued_mset"}"#) >= 1.0);
+        assert!(total(r#"ringfort_command_paths_total{path="queued"}"#) >= 1.0);
         assert!(total("ringfort_group_divisions_total") >= 3.0);
     });
 }

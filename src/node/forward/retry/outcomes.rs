@@ -34,6 +34,7 @@ impl Forwarding {
         view: &impl ForwardView,
     ) -> Option<Forwarded> {
         let group = view.group_of_request(request);
+        self.leaderless.remove(&group);
         if let Some(leader) = self.take_settling(group, request) {
             self.on_settled(group, leader, reply, view);
             return None;

@@ -91,6 +91,7 @@ impl Forwarding {
             proto: Proto::Resp2,
             untouched: false,
             report_from: crate::metrics::slowlog::ReportFrom::NEVER,
+            is_first: false,
         }
     }
 

@@ -79,6 +79,7 @@ fn submit_from(forwarding: &mut Forwarding, conn: u32, line: &str, view: &View) 
             uses,
             seq,
             is_one_group: false,
+            follows: false,
         },
         ..ReplyTo::NOBODY
     };
@@ -136,8 +137,8 @@ fn a_write_without_a_record_is_not_sent_again_after_one_that_must_follow_it() {
         ("SET a 1", (0, "FLUSHALL"), true, false),
         ("FLUSHALL", (0, "SET a 1"), true, false),
         ("SET a 1", (0, "INCR a"), false, true),
+        ("SET a 1", (0, "INCR b"), true, false),
         // These may have waited for a lock or an element.
-        ("SET a 1", (0, "INCR b"), true, true),
         ("SET a 1", (1, "LPUSH queue job"), true, true),
         ("BLPOP a 0", (1, "FLUSHALL"), true, true),
         ("SET a 1", (1, "RF.DELEGATE RENAME b c"), true, true),

@@ -62,7 +62,7 @@ fn locks_of_a_running_local_command_do_not_expire() {
     let later = NOW.plus_us(60_000_000);
     locks.expire(later, 5_000_000, |_, _| true);
     assert!(locks.holds(id) && locks.take_overdue(later, 10_000_000).is_empty());
-    assert!(locks.withdraw(id));
+    assert!(locks.release(id));
     assert_eq!(locks.take_ready(later).len(), 1);
 }
 
@@ -96,6 +96,7 @@ fn outcome_query_does_not_abort_a_running_transaction() {
             session: 0,
             report_from: Default::default(),
             is_one_group: false,
+            follows: false,
         },
         ..ReplyTo::NOBODY
     };
@@ -118,7 +119,7 @@ fn outcome_query_does_not_abort_a_running_transaction() {
 /// Regression: a pipelined RPUSH passed the SET before it, which waited for a lock. After a
 /// change of leader, a consumer of the list read the key before the SET had arrived again.
 #[test]
-fn a_signal_does_not_overtake_a_waiting_write_of_its_connection() {
+fn a_command_does_not_overtake_a_waiting_write_of_its_connection() {
     let admit = |locks: &mut Locks, conn, line: &str| {
         let args = OwnedArgs::new(line.split(' '));
         let call = Invocation::internal(args.as_args(), 0);
@@ -129,6 +130,7 @@ fn a_signal_does_not_overtake_a_waiting_write_of_its_connection() {
                 uses,
                 seq,
                 is_one_group: false,
+                follows: true,
             },
             ..ReplyTo::NOBODY
         };
@@ -138,7 +140,7 @@ fn a_signal_does_not_overtake_a_waiting_write_of_its_connection() {
     let mut locks = Locks::default();
     assert!(lock(&mut locks, id));
     assert_eq!(admit(&mut locks, 1, "SET key 1"), Admission::Waits);
-    assert_eq!(admit(&mut locks, 1, "SET plain 1"), Admission::GoesOn);
+    assert_eq!(admit(&mut locks, 1, "GET plain"), Admission::Waits);
     assert_eq!(admit(&mut locks, 2, "RPUSH queue 1"), Admission::GoesOn);
     assert_eq!(admit(&mut locks, 1, "RPUSH queue 1"), Admission::Waits);
     locks.hold(other, Hold::new(&ReplyTo::NOBODY, Some(vec![1]), NOW));
@@ -146,7 +148,7 @@ fn a_signal_does_not_overtake_a_waiting_write_of_its_connection() {
     assert!(locks.release(id));
     let ready = locks.take_ready(NOW);
     let names: Vec<&str> = ready.iter().map(|it| it.command.command.name).collect();
-    assert_eq!(names, ["SET", "RPUSH"]);
+    assert_eq!(names, ["SET", "GET", "RPUSH"]);
 }
 
 /// Regression: the lock was granted to an aborted transaction, which kept it for five seconds.
@@ -156,9 +158,9 @@ fn withdrawn_transaction_leaves_the_queue() {
     let mut locks = Locks::default();
     assert!(lock(&mut locks, first));
     assert!(!lock(&mut locks, second) && !lock(&mut locks, third));
-    assert!(!locks.withdraw(second), "it has none");
-    assert!(locks.withdraw(first));
+    assert_eq!(locks.withdraw(second).len(), 1, "its step needs a reply");
+    assert!(locks.release(first));
     assert_eq!(locks.take_ready(NOW).len(), 1);
     assert!(locks.holds(third) && !locks.holds(second));
-    assert!(locks.withdraw(third) && locks.is_empty());
+    assert!(locks.release(third) && locks.is_empty());
 }

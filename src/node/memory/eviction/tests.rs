@@ -58,7 +58,7 @@ impl Cache {
             let words = ["SET", &format!("{prefix}{key}"), &value];
             self.client.send(worker, &[&words, options].concat());
             if key % 20 == 19 {
-                worker.flush();
+                settle(worker);
             }
         }
         settle(worker);
@@ -130,13 +130,18 @@ fn writes_do_not_wait_for_evictions_which_join_the_next_turn() {
     };
     let evicted = |worker: &Worker| worker.cx.shared.stats.totals().evicted_keys;
     let before = (entries(worker), evicted(worker));
+    let mut clients = [(); 2].map(|()| FakeClient::of(worker));
     for turn in 0..2 {
         for key in 0..100 {
             let key = format!("new:{turn}:{key}");
-            cache.client.send(worker, &["SET", &key, &value]);
+            clients[worker.cx.group_of(key.as_bytes()).0 as usize]
+                .send(worker, &["SET", &key, &value]);
         }
         worker.flush();
-        assert_eq!(cache.client.heard(worker), "+OK ".repeat(100));
+        assert_eq!(
+            clients.each_ref().map(|it| it.heard(worker)).concat(),
+            "+OK ".repeat(100)
+        );
         assert_eq!(evicted(worker) > before.1, turn == 1);
     }
     assert_eq!(entries(worker), before.0 + 4, "one for each shard and turn");

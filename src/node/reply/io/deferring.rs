@@ -2,15 +2,23 @@
 
 use super::ReplyRouter;
 use crate::clients::OpenConn;
-use crate::reply::outbox::{DeferredCommand, Outbox};
-use crate::reply::sequencer::{Order, Release};
+use crate::reply::outbox::Outbox;
+use crate::reply::sequencer::{Deferred, Queue};
+use crate::request::invocation::Invocation;
 use crate::request::target::{ConnKey, Seq};
 
 impl ReplyRouter {
-    /// The outbox of a connection that is about to defer a command.
-    pub(crate) fn deferring(&mut self, conn: &OpenConn) -> &mut Outbox {
-        self.deferring.insert(conn.key());
-        self.outbox(conn)
+    /// Adds a command to its connection's queue. Returns the weight of that queue.
+    #[inline]
+    pub(crate) fn defer(&mut self, conn: &OpenConn, command: Deferred, call: &Invocation) -> usize {
+        self.deferred_weight += command.weight;
+        let sequencer = &mut self.connections.of(conn).outbox.sequencer;
+        let queue = sequencer.queue.get_or_insert_with(|| {
+            self.deferring.push(conn.key());
+            Queue::new(call.caller.is_last)
+        });
+        queue.push(command, call);
+        queue.weight()
     }
 
     #[inline]
@@ -18,37 +26,44 @@ impl ReplyRouter {
         !self.deferring.is_empty()
     }
 
-    pub(crate) fn deferring_connections(&self) -> Vec<ConnKey> {
-        self.deferring.iter().copied().collect()
+    fn is_due(&self, conn: ConnKey) -> bool {
+        let outbox = self.outbox_of(conn).or_else(|| self.lingering.get(&conn));
+        outbox.is_some_and(|it| it.sequencer.has_due(it.replies()))
     }
 
-    /// Whether any connection has a deferred command that need not wait any longer.
+    /// Whether the next run of any connection may start.
     pub(crate) fn has_due(&self) -> bool {
-        let outbox = |conn: &ConnKey| self.outbox_of(*conn).or_else(|| self.lingering.get(conn));
-        (self.deferring.iter().filter_map(outbox)).any(|it| it.sequencer.has_due(it.replies()))
+        self.deferring.iter().any(|it| self.is_due(*it))
     }
 
-    pub(crate) fn release_message(&mut self, conn: ConnKey) -> Option<DeferredCommand> {
-        let outbox = self.open_or_lingering(conn)?;
-        outbox.sequencer.release_message(outbox.replies())
-    }
-
-    pub(crate) fn release(
-        &mut self,
-        conn: ConnKey,
-        order: Order,
-    ) -> Option<Release<DeferredCommand>> {
-        self.open_or_lingering(conn)?.release(order)
-    }
-
-    /// Stops tracking the connections that have nothing left to release.
-    pub(crate) fn forget_released(&mut self) {
+    /// Those connections, each at least once. Also stops tracking the ones that have nothing left to release.
+    pub(crate) fn due_connections(&mut self) -> Vec<ConnKey> {
         self.lingering.retain(|_, it| it.sequencer.has_deferred());
-        self.deferring
-            .retain(|conn| match self.connections.get(*conn) {
-                Some(open) => open.outbox.sequencer.has_deferred(),
-                None => self.lingering.contains_key(conn),
-            });
+        let mut all = std::mem::take(&mut self.deferring);
+        self.deferred_weight = 0;
+        all.sort_unstable();
+        all.dedup();
+        all.retain(|conn| {
+            let sequencer = self.open_or_lingering(*conn).map(|it| &it.sequencer);
+            let queue = sequencer.and_then(|it| it.queue.as_ref().filter(|_| !it.is_abandoned));
+            let weight = queue.map(|it| it.weight());
+            self.deferred_weight += weight.unwrap_or(0);
+            weight.is_some()
+        });
+        self.deferring = all;
+        let all = self.deferring.iter().copied();
+        all.filter(|it| self.is_due(*it)).collect()
+    }
+
+    /// Takes a connection's queue, which [`ReplyRouter::put_queue`] must return before another of its commands is admitted.
+    pub(crate) fn take_queue(&mut self, conn: ConnKey) -> Option<Box<Queue>> {
+        self.open_or_lingering(conn)?.sequencer.queue.take()
+    }
+
+    pub(crate) fn put_queue(&mut self, conn: ConnKey, queue: Box<Queue>) {
+        if let Some(outbox) = self.open_or_lingering(conn).filter(|_| queue.len() > 0) {
+            outbox.sequencer.queue = Some(queue);
+        }
     }
 
     pub(crate) fn open_or_lingering(&mut self, conn: ConnKey) -> Option<&mut Outbox> {

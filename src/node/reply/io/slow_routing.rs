@@ -195,6 +195,7 @@ impl ReplyRouter {
             Waiter::Client { conn, uses, .. } => {
                 self.record_slow(ConnKey { place: conn, uses }, commands);
             }
+            Waiter::Run(conn) => self.record_slow(conn, commands),
             Waiter::Part { collector, .. } => {
                 if let Some(Collector { time, .. }) = self.collectors.get_mut(collector as usize) {
                     commands.into_iter().for_each(|it| time.add_reported(it));

@@ -1,116 +1,158 @@
-//! The deferred commands of a connection, and which of them can be sent together.
+//! The deferred commands of a connection. They share one buffer, so a command costs no allocation.
 
-use std::collections::VecDeque;
+use ringfort_cluster::{GroupId, Monotonic};
+use ringfort_commands::scripting::ScriptText;
+use ringfort_commands::Registered;
+use ringfort_protocol::OwnedArgs;
 
-use super::constraints::Constraints;
-use super::Footprint;
-use crate::request::target::Seq;
+use crate::request::caller::Caller;
+use crate::request::invocation::Invocation;
+use crate::request::line::CommandLine;
+use crate::request::plan::Plan;
+use crate::request::target::{ReplyTo, Seq};
 
-/// A connection sends nothing more once its deferred commands weigh this much, in small commands.
-pub const WEIGHT_MAX: usize = 1024;
-/// The keys of the MGETs that run as one.
-pub const MERGED_KEYS_MAX: usize = 1000;
+/// Room for a typical pipeline.
+const FIRST_COMMANDS: usize = 16;
+const FIRST_BYTES: usize = 2 << 10;
 
-/// A command to defer. The sequencer does not look into `command`.
-#[cfg_attr(test, derive(Clone, Hash))]
-pub struct Deferred<T> {
-    pub command: T,
-    pub seq: Seq,
-    pub footprint: Footprint,
-    /// It only reads, and needs no transaction of its own.
-    pub is_plain_read: bool,
-    /// It may share a transaction with other commands.
-    pub is_batchable: bool,
+/// How a command can run together with others. A run is of the last kind among its commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DeferredKind {
+    /// It only reads the keys that it names, each in its group.
+    Read,
+    /// Each group can run its part without the others' data.
+    Parts,
+    /// On copies of its keys: a script, or a RENAME between groups.
+    OnCopies,
+    /// Not at all: it is large or slow, or has guards.
+    Alone,
 }
 
-/// Deferred commands that are to be sent now.
-pub enum Release<T> {
-    /// Each by its own plan, in this order.
-    Each(Vec<T>),
-    /// MGETs, as one. `may_batch`: any replica may answer them.
-    Merged { reads: Vec<T>, may_batch: bool },
-    /// In order, as one transaction. `is_idle`: the connection has no other command in flight.
-    Transaction { commands: Vec<T>, is_idle: bool },
-}
-
-#[cfg_attr(test, derive(Clone, Hash))]
-pub(super) struct Queue<T> {
-    pub commands: VecDeque<Deferred<T>>,
-    /// Calls of PUBLISH. Each waits for all replies before its own, and needs no transaction.
-    pub messages: VecDeque<(Seq, T)>,
-    /// The weight of all that was deferred since the queue was last empty.
+pub struct Deferred {
+    pub target: ReplyTo,
+    pub caller: Caller,
+    pub command: &'static Registered,
+    pub database: u16,
+    pub plan: Plan,
+    pub kind: DeferredKind,
+    /// The group of its [lane](super::Lane::Group), if it has one.
+    pub group: Option<GroupId>,
+    /// The slot of its key, if it has exactly one.
+    pub slot: Option<u16>,
+    /// In small commands.
     pub weight: usize,
-    /// The commands wait for all replies before theirs.
-    pub waits: bool,
-    /// A large reply has arrived since the first command was deferred.
-    pub has_large_replies: bool,
+    /// Until when it may wait for its groups to have leaders, on the wait clock.
+    pub deadline: Monotonic,
+    /// The script that it names by digest.
+    pub text: Option<Box<ScriptText>>,
 }
 
-impl<T> Queue<T> {
-    pub fn new() -> Box<Self> {
+impl Deferred {
+    pub fn seq(&self) -> Seq {
+        self.target.waiter.client().expect("it has a client").1
+    }
+}
+
+/// Why the first commands are sent again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Retry {
+    #[default]
+    No,
+    /// They are reads that their replicas have refused, mostly because their keys are being written.
+    Refused,
+    /// Their run has failed without an effect. This many are left to run one by one, so that each gets its own error.
+    OneByOne(usize),
+}
+
+#[derive(Default)]
+pub struct Queue {
+    words: OwnedArgs,
+    /// Each with the range of its words. Those before `first` are done with.
+    commands: Vec<(Deferred, (u32, u32))>,
+    first: usize,
+    weight: usize,
+    /// How many of the first commands are in flight as a run. They stay until it ends, because they may have to be sent again.
+    pub running: usize,
+    pub retry: Retry,
+}
+
+impl Queue {
+    /// `is_single`: no further command is expected.
+    pub fn new(is_single: bool) -> Box<Self> {
+        let (count, bytes) = match is_single {
+            true => (1, 64),
+            false => (FIRST_COMMANDS, FIRST_BYTES),
+        };
         Box::new(Self {
-            commands: VecDeque::new(),
-            messages: VecDeque::new(),
-            weight: 0,
-            waits: false,
-            has_large_replies: false,
+            words: OwnedArgs::with_capacity(3 * count, bytes),
+            commands: Vec::with_capacity(count),
+            ..Self::default()
         })
     }
 
+    #[inline]
+    pub fn push(&mut self, command: Deferred, call: &Invocation) {
+        let first = self.words.as_args().len() as u32;
+        self.words.append(&call.args);
+        self.weight += command.weight;
+        (self.commands).push((command, (first, call.args.len() as u32)));
+    }
+
     pub fn len(&self) -> usize {
-        self.commands.len() + self.messages.len()
+        self.commands.len() - self.first
     }
 
-    pub fn has_due_message(&self, answered: u64) -> bool {
-        self.messages.front().is_some_and(|it| answered >= it.0 .0)
+    pub fn weight(&self) -> usize {
+        self.weight
     }
 
-    pub fn has_due_commands(&self, answered: u64) -> bool {
-        (self.commands.front()).is_some_and(|it| !self.waits || answered >= it.seq.0)
+    #[inline]
+    pub fn at(&self, number: usize) -> &Deferred {
+        &self.commands[self.first + number].0
     }
 
-    /// The first command, and those after it that may be sent with it. Reads that follow a large reply are not made into a
-    /// transaction, which would build all their replies at once.
-    pub fn take_next(&mut self) -> Vec<Deferred<T>> {
-        let first = &self.commands[0];
-        let batchable = self.commands.iter().take_while(|it| it.is_batchable);
-        let count = if self.has_large_replies && first.is_plain_read {
-            independent(batchable.take_while(|it| it.is_plain_read)).0
-        } else if first.footprint.merges.is_some() {
-            match mergeable(batchable.clone()) {
-                all if all == self.commands.len() => all,
-                some => some.max(independent(batchable).0),
-            }
-        } else {
-            batchable.count()
+    pub fn iter(&self) -> impl Iterator<Item = &Deferred> + Clone {
+        self.commands[self.first..].iter().map(|it| &it.0)
+    }
+
+    #[inline]
+    pub fn call(&self, number: usize) -> Invocation<'_> {
+        let (it, (first, count)) = &self.commands[self.first + number];
+        let args = self.words.as_args().part(*first as usize, *count as usize);
+        let line = CommandLine::expecting(it.command, args.expect("they were added"));
+        Invocation::new(line, it.database, it.caller)
+    }
+
+    /// Removes the first commands, and ends their run.
+    pub fn remove(&mut self, count: usize) {
+        self.weight -= self.iter().take(count).map(|it| it.weight).sum::<usize>();
+        (self.first, self.running) = (self.first + count, 0);
+        self.retry = match self.retry {
+            Retry::OneByOne(left) if left > count => Retry::OneByOne(left - count),
+            _ => Retry::No,
         };
-        self.waits = count.max(1) < self.commands.len();
-        self.commands.drain(..count.max(1)).collect()
+        if (1..=self.first).contains(&self.len()) {
+            self.compact();
+        }
     }
-}
 
-/// How many of the first commands can run as one MGET.
-pub(super) fn mergeable<'a, T: 'a>(commands: impl Iterator<Item = &'a Deferred<T>>) -> usize {
-    let (mut first, mut keys) = (None, 0);
-    let mergeable = commands.map(|it| &it.footprint).take_while(|it| {
-        keys += it.slots.len();
-        it.merges.is_some()
-            && keys <= MERGED_KEYS_MAX
-            && it.merges == *first.get_or_insert(it.merges)
-    });
-    mergeable.count()
-}
+    /// The queue of a client that never pauses would otherwise only grow.
+    fn compact(&mut self) {
+        let (old, mut words) = (self.words.as_args(), OwnedArgs::default());
+        self.commands.drain(..std::mem::take(&mut self.first));
+        for (_, (first, count)) in &mut self.commands {
+            let args = old.part(*first as usize, *count as usize);
+            *first = words.as_args().len() as u32;
+            words.append(&args.expect("they were added"));
+        }
+        self.words = words;
+    }
 
-/// How many of the first commands can be sent at once. If that is all, also what they then require of later ones.
-pub(super) fn independent<'a, T: 'a>(
-    commands: impl Iterator<Item = &'a Deferred<T>>,
-) -> (usize, Constraints) {
-    let (mut first, mut constraints) = (None, Constraints::default());
-    let independent = commands.take_while(|it| {
-        let first = *first.get_or_insert(it.seq.0);
-        let must_wait = constraints.must_wait(first, &it.footprint, false);
-        constraints.note(first, it.seq, &it.footprint);
-        !must_wait && !it.footprint.is_transaction
-    });
-    (independent.count(), constraints)
+    pub(super) fn is_due(&self, answered: u64) -> bool {
+        self.running == 0 && (answered >= self.at(0).seq().0 || planted!(RunOvertakes))
+    }
+
+    pub(super) fn forget_groups(&mut self) {
+        self.commands.iter_mut().for_each(|it| it.0.group = None);
+    }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::metrics::paths::Path;
+use crate::reply::sequencer::DeferredKind;
 use crate::testing::{key_in, FakeClient};
 use crate::txn::tests::worker::{start_shared, start_two_phase};
 use crate::Worker;
@@ -213,7 +214,12 @@ fn slow_script_leaves_its_batch_but_keeps_its_position() {
     assert_eq!(caller.heard(worker), ":1 :2 :3 ");
     caller.send(worker, &["EVAL", COUNT, "1", &key, ":all"]);
     caller.send(worker, &["EVAL", LONG, "1", &key]);
-    assert!(caller.has_to_wait(), "it is known to take long");
+    let queue = worker.cx.io.outbox(&caller.conn).sequencer.queue.as_ref();
+    assert_eq!(
+        queue.unwrap().at(1).kind,
+        DeferredKind::Alone,
+        "it is known to take long"
+    );
     finish(worker);
     assert_eq!(caller.heard(worker), ":4 :5 ");
 }

@@ -6,7 +6,7 @@
 //! 2. The participants apply their commands and release their locks (RF.FINISH).
 //! 3. They drop their commit records (RF.FORGET).
 //!
-//! RF.STAGE is never sent twice, so a refusal is final. If a vote is unknown, RF.RESOLVE queries
+//! RF.STAGE is never sent twice, so a refusal is final. So is a vote, unless it is withdrawn (`stalling`). If a vote is unknown, RF.RESOLVE queries
 //! it. A group that has not voted then raises its fence, which rejects that RF.STAGE if it still
 //! arrives. Whoever collects all votes thus reaches the same decision, with or without the
 //! coordinator. If a vote was lost with a group that has restarted empty, and no other group knows
@@ -16,7 +16,7 @@ use super::Replied;
 use ringfort_cluster::GroupId;
 use ringfort_commands::internal::staged::TENTATIVE;
 use ringfort_commands::internal::two_phase::stage_args;
-use ringfort_commands::steps::{resolve_args, Answer, Ending, StageHead, StepError, STAGED};
+use ringfort_commands::steps::{resolve_args, Answer, Ending, Query, StageHead, StepError, STAGED};
 use ringfort_store::TransactionId;
 
 use super::{Coordinator, CoordinatorAction, Protocol, Stage, Step, QUERIES_MAX};
@@ -37,14 +37,20 @@ impl Coordinator {
             let steps = coordinator.send_to_decider(Stage::Ending, Ending::Abort.args(id));
             return (coordinator, steps);
         }
-        let steps = coordinator.broadcast(Stage::Resolving, Self::aborted, |_, it| {
-            (it.group != group).then(|| resolve_args(id, false))
-        });
+        // While a vote is missing, the others are not confirmed, so that a live coordinator can still withdraw them.
+        let steps = coordinator.ask_others(Query::Peek);
         (coordinator, steps)
     }
 
+    fn ask_others(&mut self, query: Query) -> Vec<Step> {
+        let (id, own) = (self.id, self.participants[0].group);
+        self.broadcast(Stage::Resolving(query), Self::aborted, |_, it| {
+            (it.group != own).then(|| resolve_args(id, query))
+        })
+    }
+
     /// Handles another group's vote on an orphan. Only the orphan's own group is finished.
-    pub(super) fn resolved(&mut self, at: usize, answer: Answer) -> Vec<Step> {
+    pub(super) fn resolved(&mut self, at: usize, query: Query, answer: Answer) -> Vec<Step> {
         match answer {
             Answer::Committed => return self.end_orphan(true),
             Answer::Aborted => return self.end_orphan(planted!(OrphanCommitsAlone)),
@@ -53,13 +59,18 @@ impl Coordinator {
             // Another group may still know the outcome. Otherwise the next scan tries again.
             _ => self.failure = Some(CoordinatorAction::Unknown),
         }
-        self.when_all_replied(
-            |it| match it.participants.iter().any(|it| it.has_forgotten) {
-                _ if it.failure.is_some() => it.aborted(),
-                true => it.send_to_decider(Stage::Ending, Ending::Void.args(it.id)),
-                false => it.end_orphan(true),
-            },
-        )
+        let all = &self.participants;
+        if all.iter().any(|it| it.is_awaited) {
+            Vec::new()
+        } else if self.failure.is_some() {
+            self.aborted()
+        } else if all.iter().any(|it| it.has_forgotten) {
+            self.send_to_decider(Stage::Ending, Ending::Void.args(self.id))
+        } else if query == Query::Peek {
+            self.ask_others(Query::Vote)
+        } else {
+            self.end_orphan(true)
+        }
     }
 
     fn end_orphan(&mut self, commits: bool) -> Vec<Step> {
@@ -99,6 +110,8 @@ impl Coordinator {
             fence: 0,
             ran_at: self.ran_at,
             is_locked: false,
+            is_run: self.is_run,
+            follows_push: self.follows_push,
             wants_replies: self.layout.is_some(),
             participants: all.iter().map(|it| it.group.0).collect(),
         };
@@ -138,7 +151,8 @@ impl Coordinator {
             }
             _ if is_unknown && participant.queries < QUERIES_MAX => {
                 (participant.is_awaited, participant.queries) = (true, participant.queries + 1);
-                return vec![(at, resolve_args(self.id, self.layout.is_some()))];
+                let query = self.layout.as_ref().map_or(Query::Vote, |_| Query::Replies);
+                return vec![(at, resolve_args(self.id, query))];
             }
             _ if is_unknown => {}
             Answer::Data | Answer::Committed => {
@@ -166,7 +180,10 @@ impl Coordinator {
                 }
             }
         }
-        self.when_all_replied(Self::all_voted)
+        match self.has_stalled && self.failure.is_some() {
+            true => self.abort(),
+            false => self.when_all_replied(Self::all_voted),
+        }
     }
 
     fn all_voted(&mut self) -> Vec<Step> {

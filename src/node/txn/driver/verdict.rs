@@ -15,7 +15,7 @@ use crate::os::region::free;
 use crate::request::identity::{IN_DOUBT, SKIPPED};
 use crate::txn::contention::Contention;
 use crate::txn::coordinator::{CoordinatorAction, UNKNOWN};
-use crate::txn::request::TransactionRequest;
+use crate::txn::request::{take_reply, TransactionRequest};
 use crate::txn::{timing, TxnHost};
 
 /// What becomes of a request whose attempt has ended without a reply.
@@ -37,14 +37,13 @@ pub(super) fn after_abort(
         retried: None,
     };
     let (now, coordinator) = (cx.monotonic(), &attempt.coordinator);
+    let failed = coordinator.participants.iter().filter(|it| it.has_failed);
+    let failed: Vec<GroupId> = failed.map(|it| it.group).collect();
+    let is_hit = |it: &TransactionRequest| {
+        (named_keys(&it.invocation()).iter()).any(|key| failed.contains(&cx.group_of(key)))
+    };
     match action {
-        CoordinatorAction::Failed(reply) => {
-            let failed = coordinator.participants.iter().filter(|it| it.has_failed);
-            let failed: Vec<GroupId> = failed.map(|it| it.group).collect();
-            return fail_members(request, reply, |it| {
-                (named_keys(&it.invocation()).iter()).any(|key| failed.contains(&cx.group_of(key)))
-            });
-        }
+        CoordinatorAction::Failed(reply) => return fail_members(request, reply, is_hit),
         // Their senders send them again, unless they have given them up.
         CoordinatorAction::Settled => {
             return fail_members(request, SKIPPED.to_vec(), |it| it.seal_tag().is_some());
@@ -60,6 +59,8 @@ pub(super) fn after_abort(
             Reply::new(&mut reply, request.target.proto).null_array();
             return fail(request, &reply);
         }
+        // The runs that need a stalled group return to their connections, also those that were delegated.
+        _ if !failed.is_empty() => return fail_members(request, MISROUTED.to_vec(), is_hit),
         CoordinatorAction::OneByOne => request = request.one_by_one(),
         // A conflict means that another write has made progress. The retry queues for its locks.
         _ if contention.note(cx, &mut request, coordinator)
@@ -142,11 +143,14 @@ pub(super) fn respond(host: &mut impl TxnHost, mut request: TransactionRequest, 
         }
         if is_split {
             // The errors among these were counted when the commands ran.
-            let own = caller.take_reply(&mut replies);
-            io.complete_with(caller.target, own.unwrap_or_else(|| UNREADABLE.to_vec()));
+            let own = take_reply(&caller.invocation(), &mut replies);
+            io.complete_with(caller.target, own.unwrap_or(UNREADABLE.into()).into_owned());
             continue;
         }
-        if let Some(error) = reply.strip_prefix(b"-").filter(|_| reply != MISROUTED) {
+        if let Some(error) = reply
+            .strip_prefix(b"-")
+            .filter(|_| reply != MISROUTED && !caller.is_run)
+        {
             io.stats.error_reply_in(request.database, error);
         }
         io.complete(caller.target, reply);

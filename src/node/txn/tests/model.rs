@@ -43,6 +43,7 @@ const CALLER: ReplyTo = ReplyTo {
         session: 0,
         report_from: crate::metrics::slowlog::ReportFrom::NEVER,
         is_one_group: false,
+        follows: false,
     },
     ..ReplyTo::NOBODY
 };
@@ -275,7 +276,7 @@ impl Model {
                 reply.extend(b"\r\n");
                 return Some(reply);
             }
-            b"RF.RELEASE" => return Some(format!(":{}\r\n", u8::from(locks.withdraw(id))).into()),
+            b"RF.RELEASE" => return Some(format!(":{}\r\n", u8::from(locks.release(id))).into()),
             b"RF.OUTCOME" => {
                 locks.revoke(id, caller_of(&CALLER));
                 let is_there = group.databases.txn_record(id).is_some();

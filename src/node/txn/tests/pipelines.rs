@@ -2,11 +2,12 @@
 //! replicated.
 
 use ringfort_cluster::GroupId;
+use ringfort_store::Timestamp;
 
 use super::worker::start_shared;
+use crate::group::KeyToRead;
 use crate::testing::{key_in, Alone, FakeClient};
 use crate::txn::batches::tests::finish;
-use crate::txn::pipeline;
 use crate::Worker;
 
 struct Fixture {
@@ -45,7 +46,6 @@ impl Fixture {
             let line = line.replace(" B", &format!(" {}", self.tags[1]));
             let words: Vec<&str> = line.split(' ').collect();
             client.send(self.worker(), &words);
-            assert!(!client.has_to_wait(), "{line}");
         }
     }
 
@@ -66,26 +66,64 @@ impl Fixture {
 }
 
 #[test]
-fn a_signal_is_sent_only_after_the_earlier_writes_are_applied() {
+fn a_command_for_another_group_is_sent_only_after_the_earlier_ones_are_applied() {
     let mut it = Fixture::new();
     let mut client = it.client();
-    it.send(&mut client, "SET Adata 1; LPUSH Bqueue job");
+    it.send(&mut client, "SET Ax 1; SET Ay 1; SET Bx 2");
     assert!(it.is_written(0) && !it.is_written(1));
-    assert_eq!(it.ask(&mut client, "LLEN Bqueue"), "+OK :1 :1 ");
-    it.send(&mut client, "LPUSH Aqueue job; LPUSH Bqueue job");
-    assert!(it.is_written(0) && it.is_written(1), "a run stays parallel");
+    assert_eq!(
+        it.ask(&mut client, "GET Ax; INCR Bx"),
+        "+OK +OK +OK $1 1 :3 "
+    );
 }
 
 #[test]
-fn strict_order_defers_every_command() {
+fn the_pipelines_of_all_connections_share_one_commit() {
     let mut it = Fixture::new();
-    let settings = &it.worker().cx.shared.settings;
-    settings.set(&[("pipeline-order", "strict")]).unwrap();
-    it.worker().take_up_changes();
+    let mut clients = [(); 3].map(|()| it.client());
+    for (number, client) in clients.iter_mut().enumerate() {
+        let [a, b] = it.tags.clone();
+        let lines = [
+            format!("SET {a}{number} 1"),
+            format!("INCR {b}"),
+            format!("GET {a}0"),
+        ];
+        client.send_part(it.worker(), &lines.each_ref().map(String::as_str));
+    }
+    finish(it.worker());
+    let heard = clients.map(|client| client.heard(it.worker()));
+    assert_eq!(heard, [1, 2, 3].map(|count| format!("+OK :{count} $1 1 ")));
+    assert_eq!(it.transactions(), 1);
+}
+
+#[test]
+fn a_blocked_client_is_served_between_a_push_and_the_next_command() {
+    let mut it = Fixture::new();
+    let (mut client, mut blocked) = (it.client(), it.client());
+    it.ask(&mut blocked, "BLPOP Aqueue 0");
+    let heard = it.ask(&mut client, "MSET Ax 1 Bx 1; RPUSH Aqueue job; LPOP Aqueue");
+    assert_eq!(heard, "+OK :1 $-1 ");
+    assert!(blocked.heard(it.worker()).ends_with(" $3 job "));
+}
+
+#[test]
+fn a_key_that_has_expired_but_is_not_removed_has_no_age() {
+    let mut it = Fixture::new();
     let mut client = it.client();
-    it.send(&mut client, "SET Ax 1; SET Bx 2");
-    assert!(it.is_written(0) && !it.is_written(1));
-    assert_eq!(it.ask(&mut client, "GET Ax; INCR Bx"), "+OK +OK $1 1 :3 ");
+    it.ask(&mut client, "SET Akept 1; SET Ashort 1 PX 5000");
+    let (tag, cx) = (it.tags[0].clone(), &mut it.worker().cx);
+    let (now, at) = (cx.now(), cx.monotonic().plus_us(6_000_000));
+    let has_age = ["kept", "short"].map(|name| {
+        let (name, later) = (format!("{tag}{name}").into_bytes(), Timestamp(now.0 + 6000));
+        let hash = cx.groups[0].databases.keyspace(0).hash(&name);
+        let key = KeyToRead {
+            database: 0,
+            name: &name,
+            hash,
+        };
+        cx.groups[0].age_us(key, later, at) > 5_000_000
+    });
+    assert_eq!(has_age, [true, false]);
 }
 
 #[test]
@@ -107,57 +145,27 @@ fn pipelined_mgets_do_not_become_a_transaction() {
     for bytes in [100, 20_000] {
         let (mut it, value) = (Fixture::new(), "v".repeat(bytes));
         let mut client = it.client();
-        // The unanswered writes keep the reads off the local path.
-        let lines = format!("SET Ax {value}; SET Bx 1{}", "; MGET Ax Bx".repeat(4));
+        it.ask(&mut client, "SET Bx 1");
+        // The unanswered write keeps the reads off the local path.
+        let lines = format!("SET Ax {value}{}", "; MGET Ax Bx".repeat(4));
         let replies = format!("*2 ${bytes} {value} $1 1 ").repeat(4);
-        assert!(it.ask(&mut client, &lines) == format!("+OK +OK {replies}"));
+        assert!(it.ask(&mut client, &lines) == format!("+OK {replies}"));
         assert_eq!(it.transactions(), 0);
     }
 }
 
 #[test]
-fn a_command_on_other_keys_does_not_wait_for_a_transaction() {
-    let mut it = Fixture::new();
-    let mut client = it.client();
-    it.send(&mut client, "MSET Ax 1 Bx 1");
-    pipeline::release(it.worker());
-    it.send(&mut client, "SET plain 1");
-    assert!(!it.worker().cx.io.has_deferred());
-    it.send(&mut client, "GET Ax");
-    assert!(it.worker().cx.io.has_deferred());
-    finish(it.worker());
-    assert_eq!(client.heard(it.worker()), "+OK +OK $1 1 ");
-}
-
-/// A forwarded write whose refusal is lost is sent again, and would then run after the transaction.
-#[test]
-fn a_transaction_waits_for_an_earlier_write_of_its_slots() {
-    for (lines, waits) in [
-        ("SET Ax 1; MSET Ax 2 Bx 2", true),
-        ("SET plain 1; MSET Ax 2 Bx 2; INCR plain", true),
-        ("SET plain 1; MSET Ax 2 Bx 2", false),
-        ("MSET Ax 1 Bx 1; MSET Ax 2 Bx 2", false),
-    ] {
-        let mut it = Fixture::new();
-        let mut client = it.client();
-        it.send(&mut client, lines);
-        pipeline::release(it.worker());
-        let is_deferred = it.worker().cx.io.has_deferred();
-        assert_eq!(is_deferred, waits, "{lines}");
-        assert!(it.ask(&mut client, "GET Ax").ends_with("$1 2 "), "{lines}");
-    }
-}
-
-#[test]
-fn a_message_follows_the_writes_before_it_without_stopping_the_pipeline() {
+fn a_message_follows_the_writes_before_it() {
     let mut it = Fixture::new();
     let (mut client, mut listener) = (it.client(), it.client());
     it.ask(&mut listener, "SUBSCRIBE news");
+    it.send(&mut client, "SET Ax 1");
+    let (ran, _) = client.send_part(it.worker(), &["PUBLISH news one"]);
+    assert_eq!((ran, &*listener.heard(it.worker())), (0, ""));
     it.send(
         &mut client,
-        "SET Ax 1; PUBLISH news one; MSET Ax 2 Bx 2; PUBLISH news two",
+        "PUBLISH news one; MSET Ax 2 Bx 2; PUBLISH news two",
     );
-    assert_eq!(listener.heard(it.worker()), "");
     finish(it.worker());
     assert_eq!(client.heard(it.worker()), "+OK :1 +OK :1 ");
     let messages = ["one", "two"].map(|text| format!("*3 $7 message $4 news $3 {text} "));
@@ -168,10 +176,7 @@ fn a_message_follows_the_writes_before_it_without_stopping_the_pipeline() {
 fn deferred_commands_run_although_their_client_has_gone() {
     let mut it = Fixture::new();
     let (mut client, mut other) = (it.client(), it.client());
-    it.send(
-        &mut client,
-        "SET Adata 1; LPUSH Bqueue job; PUBLISH news one",
-    );
+    it.send(&mut client, "SET Adata 1; LPUSH Bqueue job");
     it.worker().cx.io.close(client.conn);
     finish(it.worker());
     assert_eq!(it.ask(&mut other, "LLEN Bqueue"), ":1 ");

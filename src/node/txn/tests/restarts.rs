@@ -50,6 +50,8 @@ fn value_after_recovery(is_two_phase: bool, began_at: u64, restarted_at: u64) ->
         fence: 0,
         ran_at: Timestamp(0),
         is_locked: false,
+        is_run: false,
+        follows_push: false,
         wants_replies: false,
         participants: [0, 1].into_iter().collect(),
     };
@@ -116,6 +118,7 @@ fn forwarded(args: OwnedArgs) -> Forwarded {
         session,
         report_from: Default::default(),
         is_one_group: false,
+        follows: false,
     };
     Forwarded {
         group: GroupId(1),

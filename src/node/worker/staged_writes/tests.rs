@@ -50,12 +50,12 @@ impl AsyncWrite {
 #[test]
 fn each_client_is_answered_in_the_order_in_which_it_has_asked() {
     let dir = tempfile::tempdir().unwrap();
-    let mut alone = Alone::with_two_groups(dir.path(), "everysec");
+    let mut alone = Alone::start(dir.path(), "everysec");
     let worker = &mut alone.worker;
     let [mut ann, mut ben, mut eve] = [(); 3].map(|()| FakeClient::of(worker));
     let mut async_write = AsyncWrite::of(worker);
-    // Writes to two groups; commands that need the worker are not staged.
-    let [here, there] = [0, 1].map(GroupId).map(|group| key_in(worker, group));
+    // Commands that need the worker are not staged.
+    let [here, there] = ["here", "there"].map(String::from);
     let [set, add, get] = [
         format!("SET {here} 1"),
         format!("INCR {there}"),
@@ -87,11 +87,30 @@ fn each_client_is_answered_in_the_order_in_which_it_has_asked() {
     worker.flush();
     assert_eq!(ben.heard(worker), ":6 ");
     alone.stop();
-    let mut again = Alone::with_two_groups(dir.path(), "everysec");
+    let mut again = Alone::start(dir.path(), "everysec");
     let mut reader = FakeClient::of(&mut again.worker);
     reader.send(&mut again.worker, &["MGET", &here, &there]);
     assert_eq!(reader.heard(&mut again.worker), "*2 $1 2 $1 6 ");
     again.stop();
+}
+
+#[test]
+fn between_groups_a_write_is_staged_only_behind_others_for_its_group() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut alone = Alone::with_two_groups(dir.path(), "none");
+    let worker = &mut alone.worker;
+    let (mut ann, mut async_write) = (FakeClient::of(worker), AsyncWrite::of(worker));
+    let keys = [0, 1].map(GroupId).map(|group| key_in(worker, group));
+    let [here, there] = keys.each_ref().map(|key| format!("INCR {key}"));
+    assert_eq!(async_write.put(worker, &mut ann, &[&here]), 0);
+    ann.send(worker, &["INCR", &keys[0]]);
+    assert_eq!(async_write.put(worker, &mut ann, &[&there]), 0);
+    assert_eq!(async_write.put(worker, &mut ann, &[&here, &there]), 0);
+    assert_eq!(async_write.put(worker, &mut ann, &[&here, &here]), 2);
+    async_write.turn.submit(worker);
+    worker.flush();
+    assert_eq!(ann.heard(worker), ":1 :2 :3 ");
+    alone.stop();
 }
 
 #[test]

@@ -104,6 +104,7 @@ fn head(rng: &mut Rng) -> Head {
         proto: [Proto::Resp2, Proto::Resp3][rng.below(2)],
         untouched: rng.below(2) == 0,
         report_from: Default::default(),
+        is_first: false,
     }
 }
 

@@ -187,7 +187,7 @@ fn lcs_is_made_beside_the_worker_wherever_its_keys_are() {
     for [a, b] in [["{k}a", "{k}b"], [&far[0], &far[1]]] {
         caller.send(worker, &["SET", a, &"ab".repeat(1_000)]);
         caller.send(worker, &["SET", b, &"ba".repeat(1_000)]);
-        worker.flush();
+        crate::testing::settle(worker);
         caller.heard(worker);
         let heard = offloaded_answer(worker, &mut caller, &["LCS", a, b, "LEN"], &["PING"]);
         assert_eq!(heard, ":1999 ");
@@ -325,23 +325,23 @@ fn very_many_keys_are_read_in_turns_that_leave_time_for_others() {
             _ => assert_eq!(heard, ":30000 "),
         }
     }
-    // Deleting them is split across turns too.
+    // They are deleted at one instant.
     let mut words = vec!["UNLINK"];
     words.extend(names.iter().map(String::as_str));
     caller.send(worker, &words);
     let (mut heard, mut left) = (String::new(), Vec::new());
     while heard.is_empty() {
         worker.receive();
-        many_keys::send_next_batch(worker);
         worker.flush();
-        other.send(worker, &["DBSIZE"]);
-        worker.flush();
-        left.push(other.heard(worker));
+        if !worker.cx.io.is_waiting(other.conn.key()) {
+            left.push(other.heard(worker));
+            other.send(worker, &["DBSIZE"]);
+        }
         heard = caller.heard(worker);
     }
     assert_eq!(heard, ":30000 ");
-    left.dedup();
-    assert_eq!(left.len(), 3, "each shard has a turn: {left:?}");
+    left.retain(|it| !["", ":30000 ", ":0 "].contains(&it.as_str()));
+    assert_eq!(left, [""; 0]);
     alone.stop();
 }
 

@@ -18,6 +18,7 @@ const REMOTE: ReplyTo = ReplyTo {
         session: 0,
         report_from: crate::metrics::slowlog::ReportFrom::NEVER,
         is_one_group: false,
+        follows: false,
     },
     ..ReplyTo::NOBODY
 };
@@ -103,7 +104,7 @@ fn every_transaction_gets_its_locks_whatever_the_order_of_the_steps() {
                     Progress::Queued
                 }
                 _ => {
-                    assert!(locks.withdraw(id(number)));
+                    assert!(locks.release(id(number)));
                     Progress::Released
                 }
             };
