@@ -51,7 +51,7 @@ pub(crate) fn release(host: &mut impl TxnHost) {
 fn release_all(host: &mut impl TxnHost) {
     let unreachable = host.unreachable_groups();
     for conn in host.cx_mut().io.due_connections() {
-        let mut queue = (host.cx_mut().io.take_queue(conn)).expect("it is due");
+        let mut queue = (host.cx_mut().io.take_queue(conn)).expect("it has a queue");
         let lane = start(host, conn, &mut queue, &unreachable);
         let io = &mut host.cx_mut().io;
         if let Some(outbox) = io.open_or_lingering(conn) {

@@ -1,4 +1,4 @@
-//! A group that loses its quorum holds up only the pipelines that need it.
+//! A group that loses its quorum blocks only the pipelines that need it.
 
 use std::io::Write;
 

@@ -1,7 +1,7 @@
 //! Aborts a transaction without waiting for some of its groups.
 //!
 //! Before RF.STAGE, nothing prevents that. Afterwards a missing vote may exist, so the coordinator *withdraws* the votes that it has.
-//! A group allows that unless it has confirmed its vote to somebody else, who might then commit.
+//! A group allows that unless it has confirmed its vote to another participant, which might then commit.
 
 use ringfort_cluster::GroupId;
 use ringfort_commands::steps::{resolve_args, Query};
