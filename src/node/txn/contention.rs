@@ -67,7 +67,7 @@ impl HotKey {
 pub(super) struct Contention {
     /// Keys count by their slots.
     hot: BySlot<HotKey>,
-    wide_queue_until: Monotonic,
+    pub(super) wide_queue_until: Monotonic,
     /// Those that are not 0, by group.
     pub(super) fences: BTreeMap<GroupId, u64>,
 }

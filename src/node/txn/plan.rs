@@ -68,6 +68,8 @@ pub(super) fn start(
         count(Path::ConfinedScript);
         return Coordinator::forward(id, group, command);
     }
+    let expects_conflict = cx.allows(Path::Queued)
+        && (transactions.contention).expects_conflict(request, cx.monotonic());
     let mut coordinator = match by_commands(cx, id, request) {
         Some(coordinator) if coordinator.participants.len() == 1 && may_forward => {
             let whole = OwnedArgs::clone(&request.args);
@@ -80,6 +82,7 @@ pub(super) fn start(
             }
             let participants = participants(transactions, cx, request, request.keys_to_fetch());
             let is_optimistic = request.may_run_unlocked()
+                && !expects_conflict
                 && cx.allows(Path::Optimistic)
                 && (participants.iter()).all(|it| cx.shared.leadership.holds_current(it.group));
             let protocol = match cluster.may_stage {
@@ -102,8 +105,6 @@ pub(super) fn start(
         request.names_unwritten_keys() && sealed_at.is_none() && cx.allows(Path::ReleasedReaders);
     // Otherwise each attempt could wait in the queues, and then meet a conflict in yet another group.
     let has_failed_twice = request.conflicts > 0 && request.conflicts + request.attempt > 1;
-    let expects_conflict = cx.allows(Path::Queued)
-        && (transactions.contention).expects_conflict(request, cx.monotonic());
     let waits_for_all = has_failed_twice || expects_conflict;
     for (path, is_taken) in [
         (Path::Transaction, true),

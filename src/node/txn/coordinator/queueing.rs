@@ -6,7 +6,7 @@
 use super::Replied;
 use ringfort_commands::steps::{Answer, LockMode, Ticket};
 
-use super::{Coordinator, Stage, Step};
+use super::{Coordinator, Protocol, Stage, Step};
 
 impl Coordinator {
     /// Whether the participants `first`, which are to be locked before the others, still need their reservations.
@@ -20,6 +20,11 @@ impl Coordinator {
         first: Vec<usize>,
         step_of: fn(&mut Self, usize, LockMode) -> Step,
     ) -> Vec<Step> {
+        assert_ne!(
+            self.protocol,
+            Protocol::Optimistic,
+            "invariant 20: every reservation is used or released"
+        );
         self.stage = Stage::Reserving;
         let reserve = |at: usize| {
             self.participants[at].is_reserved = true;

@@ -96,6 +96,18 @@ fn the_pipelines_of_all_connections_share_one_commit() {
     assert_eq!(it.transactions(), 1);
 }
 
+/// Regression: it reserved a place in each queue, ran on unlocked copies instead, and left the reservations to expire.
+#[test]
+fn a_transaction_that_expects_a_conflict_uses_its_reservations() {
+    let mut it = Fixture::new();
+    let mut client = it.client();
+    let until = it.worker().cx.monotonic().plus_us(60_000_000);
+    it.worker().transactions.contention.wide_queue_until = until;
+    let union = "SUNIONSTORE Aall B1 B2 B3 B4 B5 B6 B7 B8 B9";
+    assert_eq!(it.ask(&mut client, union), ":0 ");
+    assert_eq!(it.ask(&mut client, "SADD B1 x"), ":1 ");
+}
+
 #[test]
 fn a_blocked_client_is_served_between_a_push_and_the_next_command() {
     let mut it = Fixture::new();
