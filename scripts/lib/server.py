@@ -5,12 +5,14 @@ id. A RINGFORT_BIN whose file name begins with `redis-server` is run with redis'
 can be tried where no ringfort is built, and shows what Redis itself would answer.
 """
 
+import collections
 import os
 import random
 import shutil
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 
@@ -28,21 +30,28 @@ class StartError(Exception):
 # when it was asked for.
 PORTS = range(12000, 32000)
 _handed_out = set()
+# Sockets whose names keep other scripts from taking the latest of those ports.
+_claims = collections.deque(maxlen=256)
 _draw = random.SystemRandom()
 
 
 def free_port():
-    """A port that nobody has, and that this process has not been given before."""
+    """A port that nobody has, and that no running script has been given: its server may be stopped for a while."""
     while True:
         port = _draw.choice(PORTS)
         if port in _handed_out:
             continue
+        claim = socket.socket(socket.AF_UNIX)
         with socket.socket() as probe:
             try:
                 probe.bind(("127.0.0.1", port))
+                if sys.platform == "linux":
+                    claim.bind(f"\0ringfort-port-{port}")
             except OSError:
+                claim.close()
                 continue
         _handed_out.add(port)
+        _claims.append(claim)
         return port
 
 

@@ -131,7 +131,8 @@ def run(options: argparse.Namespace, directory: str) -> None:
 
         first.spawn()
         second.spawn()
-        for member in (first, second):
+        for member in (second, first):
+            member.wait_ready()
             check_transfers(group, member, writers)
 
         # Until it stops, the old node may forward writes. One that it acknowledges must be in the cluster, and none may run twice.
