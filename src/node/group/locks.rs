@@ -2,29 +2,25 @@
 //! for them. It exists only in memory. Prepared transactions are part of the replicated data, so
 //! the next leader locks their keys again before it serves.
 
+mod claims;
 pub mod reservations;
 
-use ringfort_commands::steps::{id_of, StageHead, Step, StepKind, Ticket};
+use ringfort_commands::steps::{id_of, StageHead, Step, Ticket};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use hashbrown::hash_table::HashTable;
 use ringfort_cluster::{timers, Index, Monotonic};
-use ringfort_commands::for_each_key;
 use ringfort_commands::internal::effects::changes_databases;
-use ringfort_commands::internal::sessions::{read_within, ANCHOR, READ, SESSION};
+use ringfort_commands::internal::sessions::{ANCHOR, SESSION};
 use ringfort_commands::internal::sizes::SIZES;
 use ringfort_commands::internal::staged::for_each_key_of_record;
-use ringfort_commands::internal::two_phase::{for_each_changed_key, PreparedStep};
-use ringfort_commands::scripting::is_confined_to_its_keys;
+use ringfort_commands::internal::two_phase::PreparedStep;
 use ringfort_commands::search::POSITION;
-use ringfort_commands::transactions::items::holds_scripts;
-use ringfort_protocol::Args;
-use ringfort_store::{hash_key, TransactionId, TxnRecord};
+use ringfort_store::{TransactionId, TxnRecord};
 
-use super::changes::CheckedRead;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
+use claims::{changed_keys, claim_of, key_of, locked_keys, Claim, Claims, Key};
 
 const QUEUE_FULL: &str =
     "BUSY too many commands are waiting for transaction locks; the command was not applied";
@@ -37,13 +33,6 @@ const WAITING_OVERHEAD_BYTES: usize = 256;
 /// Each key of a transaction lets its locks last this much longer, because its script takes longer.
 const KEY_HELD_US: u64 = 200;
 const LARGE_HOLD_KEYS: usize = 10_000;
-
-/// The hash of a key. Keys with the same hash are locked together, which is harmless.
-type Key = u64;
-
-fn key_of(key: &[u8]) -> Key {
-    hash_key((0, 0), key)
-}
 
 /// A worker of another node: the local worker that receives its commands, and its number there.
 pub type RemoteCaller = (u16, u16);
@@ -68,7 +57,7 @@ pub struct Locks {
     waiting_bytes: usize,
     /// A claim has ended since the last [`Locks::take_ready`].
     is_released: bool,
-    /// A split has claimed the whole group.
+    /// A split or a repair has claimed the whole group.
     is_closed: bool,
 }
 
@@ -112,16 +101,6 @@ struct Waiting {
     waits_elsewhere: bool,
 }
 
-/// The keys that a command needs, in all databases. None stands for the whole group.
-type Claim = Option<Vec<Key>>;
-
-/// How many transactions and commands hold or wait for each key, and for the whole group.
-#[derive(Default)]
-struct Claims {
-    keys: HashTable<(Key, u32)>,
-    all: usize,
-}
-
 /// Whether a command may run now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
@@ -129,73 +108,6 @@ pub enum Admission {
     Waits,
     /// With the text of the error.
     Refused(&'static str),
-}
-
-fn claim_of(invocation: &Invocation) -> Claim {
-    let (command, args) = (invocation.command.command, &invocation.args);
-    match invocation.command.step {
-        Some(StepKind::LockAll) => return None,
-        Some(StepKind::Lock) => return Some(locked_keys(args)),
-        Some(_) => return Some(changed_keys(args)),
-        None => {}
-    }
-    if let Some((_, args)) = (command.name == READ).then(|| read_within(args)).flatten() {
-        return claim_of(&invocation.with_args(args));
-    }
-    if let Some(read) = CheckedRead::of(invocation.command, args) {
-        return claim_of(&Invocation {
-            line: read.line,
-            ..*invocation
-        });
-    }
-    // A script may use undeclared keys of its group.
-    if command.is_scripting() && !is_confined_to_its_keys(args) || holds_scripts(command, args) {
-        return None;
-    }
-    let mut keys = Vec::new();
-    for_each_key(command, args, |at, _| keys.push(key_of(args.at(at))));
-    // FLUSHALL, DBSIZE and the like name no keys.
-    (!keys.is_empty()).then_some(keys)
-}
-
-/// The keys that an RF.LOCK names.
-fn locked_keys(step: &Args) -> Vec<Key> {
-    step.from(4).map(key_of).collect()
-}
-
-/// The keys that the items of another step use.
-fn changed_keys(args: &Args) -> Vec<Key> {
-    let mut keys = Vec::new();
-    for_each_changed_key(args, |key| keys.push(key_of(key)));
-    keys
-}
-
-impl Claims {
-    fn is_free(&self, claim: Option<&[Key]>) -> bool {
-        let is_free = |key: &Key| self.keys.find(*key, |it| it.0 == *key).is_none();
-        self.all == 0 && claim.map_or(self.keys.is_empty(), |keys| keys.iter().all(is_free))
-    }
-
-    fn add(&mut self, claim: Option<&[Key]>) {
-        self.all += usize::from(claim.is_none());
-        for &key in claim.unwrap_or_default() {
-            let entry = self.keys.entry(key, |it| it.0 == key, |it| it.0);
-            entry.or_insert((key, 0)).get_mut().1 += 1;
-        }
-    }
-
-    fn remove(&mut self, claim: Option<&[Key]>) {
-        let all = self.all.checked_sub(claim.is_none().into());
-        self.all = all.expect("invariant 19: the group was claimed");
-        for &key in claim.unwrap_or_default() {
-            let entry = self.keys.find_entry(key, |it| it.0 == key).ok();
-            let mut entry = entry.expect("invariant 19: the key was claimed");
-            entry.get_mut().1 -= 1;
-            if entry.get().1 == 0 {
-                entry.remove();
-            }
-        }
-    }
 }
 
 impl Hold {
@@ -583,8 +495,10 @@ impl Locks {
             return Vec::new();
         }
         // Rebuild the claims: first those of the holders, then those of the queue, in order.
-        self.claims.all = usize::from(self.is_closed);
-        self.claims.keys.clear();
+        self.claims.clear();
+        if self.is_closed {
+            self.claims.add(None);
+        }
         for hold in self.holds.values() {
             self.claims.add(hold.claim());
         }
