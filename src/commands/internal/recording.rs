@@ -370,7 +370,7 @@ fn itself(keyspace: &Keyspace, command: &Registered, call: &Call, key: &[u8]) ->
 }
 
 /// RF.AT key time seed command...: repeats a write as it ran at a wall-clock time. Its keyspace
-/// events were published where it ran first.
+/// events were published, and its lookups counted, where it ran first.
 pub(super) fn run_at(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let args = call
         .args
@@ -397,7 +397,8 @@ pub(super) fn run_at(keyspace: &mut Keyspace, call: &Call, reply: &mut Reply) ->
     let mut unread = Vec::new();
     let unread = &mut Reply::unread(&mut unread, call.proto);
     // It fails only if its key was evicted during two-phase commit, which must go on.
-    let _ = keyspace.without_events(|keyspace| run_write((command, run), keyspace, &call, unread));
+    let repeat = |keyspace: &mut Keyspace| run_write((command, run), keyspace, &call, unread);
+    let _ = ringfort_store::with_uncounted_lookups(|| keyspace.without_events(repeat));
     reply.ok();
     Ok(())
 }
