@@ -13,6 +13,7 @@ use ringfort_cluster::{timers, GroupId, MapVersion, Monotonic};
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::Effects;
 use ringfort_commands::scripting::KeyPredictor;
+use ringfort_commands::steps::StepKind;
 use ringfort_commands::transactions::confined::{NO_ROOM, UNDONE};
 use ringfort_commands::transactions::on_copies::Pages;
 use ringfort_commands::CommandError;
@@ -74,6 +75,8 @@ pub struct Transactions {
     /// Predicts the undeclared keys of scripts.
     pub(crate) predictor: KeyPredictor,
     pub(super) orphans: Orphans,
+    /// By transaction number and participant.
+    pub(super) unreleased: BTreeMap<(u32, u16), Unreleased>,
     /// By group, the steps that drop commit records. They wait to share another step's log entry.
     pub(super) forgets: BTreeMap<GroupId, Vec<OwnedArgs>>,
     /// The places of its groups that have a lock table.
@@ -106,7 +109,7 @@ impl Transactions {
     /// Whether it coordinates nothing.
     #[cfg(feature = "testing")]
     pub(crate) fn is_empty(&self) -> bool {
-        self.running.is_empty() && self.batches.is_empty()
+        self.running.is_empty() && self.batches.is_empty() && self.unreleased.is_empty()
     }
 
     /// The queue needs no bound of its own: a connection has at most one such job in flight.
@@ -126,6 +129,14 @@ impl Transactions {
         };
         self.running.values().map(bytes).sum()
     }
+}
+
+/// An aborted transaction whose RF.LOCK is still on its way. Its RF.RELEASE may fail or arrive first, so it is repeated after each reply.
+pub(super) struct Unreleased {
+    pub id: TransactionId,
+    pub group: GroupId,
+    /// Those of the two steps that are missing.
+    pub replies: u8,
 }
 
 /// One attempt of a transaction.
@@ -244,6 +255,11 @@ pub(super) fn on_reply(
         running.inputs.local.push(values);
         let steps = running.coordinator.on_reply(participant.into(), reply);
         advance(host, number, steps);
+    } else if let Some(mut it) = (host.transactions().unreleased).remove(&(number, participant)) {
+        sending::send_without_reply(host, it.group, StepKind::Release.args(it.id, &[]));
+        it.replies -= 1;
+        let waits = (it.replies > 0).then_some(((number, participant), it));
+        host.transactions().unreleased.extend(waits);
     }
 }
 

@@ -3,7 +3,7 @@
 
 use ringfort_cluster::{timers, GroupId};
 
-use super::driver::{advance, RunningTransaction};
+use super::driver::{advance, RunningTransaction, Unreleased};
 use super::TxnHost;
 use crate::capability::Capability;
 
@@ -29,7 +29,21 @@ pub(super) fn end_stalled(host: &mut impl TxnHost) {
             true => waited_us >= timers::us(timers::LEADERLESS_STALL),
             false => waited_us >= timers::us(timers::BATCH_STALL) + bytes as u64 * BYTE_US,
         };
+        let (id, awaited) = (running.coordinator.id, running.coordinator.awaited_locks());
         let steps = running.coordinator.leave_out(is_stalled);
+        if running.coordinator.is_over() {
+            let unreleased = |(at, group)| {
+                (
+                    (number, at),
+                    Unreleased {
+                        id,
+                        group,
+                        replies: 2,
+                    },
+                )
+            };
+            (host.transactions().unreleased).extend(awaited.into_iter().map(unreleased));
+        }
         advance(host, number, steps);
     }
 }

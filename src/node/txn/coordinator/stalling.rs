@@ -21,6 +21,14 @@ impl Coordinator {
             && !self.has_stalled
     }
 
+    /// The participants that have yet to answer an RF.LOCK, by index.
+    pub(in crate::txn) fn awaited_locks(&self) -> Vec<(u16, GroupId)> {
+        let awaited = (0..)
+            .zip(&self.participants)
+            .filter(|it| it.1.is_awaited && !it.1.is_prepared);
+        awaited.map(|(at, it)| (at, it.group)).collect()
+    }
+
     /// Tries to abort if it waits for one of these groups, which then counts as failed.
     pub(in crate::txn) fn leave_out(&mut self, is_stalled: impl Fn(GroupId) -> bool) -> Vec<Step> {
         let is_late = |it: &Participant| it.is_awaited && is_stalled(it.group);
