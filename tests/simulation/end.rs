@@ -226,6 +226,9 @@ impl Simulation {
             if !topology.nodes.contains_key(&node.id()) {
                 return Some(format!("machine {machine} is not a member"));
             }
+            if topology.nodes[&node.id()].draining && topology.groups_that_need(node.id()) == 0 {
+                return Some(format!("machine {machine} is about to be removed"));
+            }
             let cached = process.map_replicas(|it| it.databases.keyspace(CACHE_DATABASE).bytes());
             let cached: usize = cached.iter().sum();
             if cached > cache_limit_bytes(&self.context.plan, machine) {
