@@ -257,6 +257,7 @@ impl GroupReplica {
                     is_local: applying.is_local,
                     decided: applying.progress.decided.take(),
                 };
+                let messages = scripting::published_count();
                 let whole = match self.run_script(pending, &call, command, replies) {
                     Ok(whole) => whole,
                     Err(undecided) => return Some((at, Hindrance::Script(undecided))),
@@ -264,7 +265,9 @@ impl GroupReplica {
                 let args = whole.as_ref().map_or(call.args, OwnedArgs::as_args);
                 self.scratch
                     .end_scripts(&self.databases, pending.command, &call);
+                replies.set_published(scripting::published_count() > messages);
                 self.finish_write(pending, &args, run, applying, replies);
+                replies.set_published(false);
                 continue;
             }
             if pending.command.is_assembly {

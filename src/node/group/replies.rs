@@ -37,6 +37,9 @@ pub trait ReplySink {
         self.reply(pending, args, outline);
     }
 
+    /// Whether the next reply is that of a script that has published.
+    fn set_published(&mut self, _has_published: bool) {}
+
     /// Where to put locked values for a coordinator in this process. Called before the reply.
     fn value_sink(&mut self, _pending: &PendingCommand) -> Option<&mut Vec<Gathered>> {
         None

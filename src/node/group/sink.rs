@@ -29,7 +29,7 @@ impl ReplySink for ReplyRouter {
             // By far the most common case.
             Waiter::Client {
                 conn, uses, seq, ..
-            } if target.worker == self.worker && !self.closes_on_unknown => {
+            } if target.worker == self.worker && !self.closes_on_unknown && !self.has_published => {
                 let conn = ConnKey { place: conn, uses };
                 self.count(pending.command, args, reply, conn);
                 self.fill(conn, seq, reply);
@@ -51,6 +51,10 @@ impl ReplySink for ReplyRouter {
     ) {
         (self.held_reads).add(token, reads, self.reply_limits.buffer_bytes());
         reply_to_any(self, pending, args, outline);
+    }
+
+    fn set_published(&mut self, has_published: bool) {
+        self.has_published = has_published;
     }
 
     fn suspend_call(&mut self) -> SuspendedCall {
@@ -148,6 +152,9 @@ fn reply_to_any(io: &mut ReplyRouter, pending: &PendingCommand, args: &Args, rep
             reply,
             &pending.target,
         );
+    }
+    if io.has_published {
+        return (io.queues.publishers_replies).push((pending.target, reply.to_vec()));
     }
     io.complete(pending.target, reply);
 }

@@ -19,6 +19,7 @@ use super::MultiKeyHost;
 use crate::context::{Context, Dispatcher};
 use crate::forward::misrouted::{is_stranded_script, SPLIT_APART};
 use crate::group::KeyToRead;
+use crate::notify::script_messages::answer_script;
 use crate::reply::io::Gathered;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
@@ -110,11 +111,9 @@ fn run_here<H: MultiKeyHost>(host: &mut H, invocation: &Invocation, keys: Keys, 
         }
         Executed::Done(Ok(outcome)) => {
             assert!(outcome.effects.is_empty(), "only a transaction may write");
-            cx.io.complete_with(target, outcome.reply);
-            // A client gets its script's own messages after the reply.
             cx.io.note_events(outcome.notifications.events);
             cx.flush_wanted = true;
-            host.publish_script_messages(outcome.notifications.messages);
+            answer_script(host, target, outcome.reply, &outcome.notifications.messages);
             host.record_reads(outcome.notifications.reads, false);
         }
     }

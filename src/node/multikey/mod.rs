@@ -23,18 +23,19 @@ pub(crate) mod stream_reads;
 mod tests;
 
 use ringfort_cluster::GroupId;
-use ringfort_commands::scripting::{KeyPredictor, Said};
+use ringfort_commands::scripting::KeyPredictor;
 use ringfort_protocol::OwnedArgs;
 
 use crate::context::Context;
 use crate::memory::eviction::driver::ReadOfCopy;
+use crate::notify::NotifyHost;
 use crate::offload::OffloadHost;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 pub use many_keys::BatchedCommands;
 
 /// What multi-group commands need from the layers above them.
-pub trait MultiKeyHost: OffloadHost {
+pub trait MultiKeyHost: OffloadHost + NotifyHost {
     fn batched_commands(&mut self) -> &mut BatchedCommands;
 
     fn run_as_transaction(&mut self, invocation: &Invocation, target: ReplyTo);
@@ -56,8 +57,6 @@ pub trait MultiKeyHost: OffloadHost {
 
     /// Runs a slow script without keys on its own thread.
     fn offload_keyless_script(&mut self, invocation: &Invocation, target: ReplyTo);
-
-    fn publish_script_messages(&mut self, messages: Vec<Said>);
 
     /// See [`record_reads`](crate::memory::eviction::driver::record_reads).
     fn record_reads(&mut self, reads: Vec<ReadOfCopy>, tells_leaders: bool);

@@ -13,6 +13,7 @@ use super::gathered::{
 use super::MultiKeyHost;
 use crate::capability::Capability;
 use crate::context::Context;
+use crate::notify::script_messages::answer_script;
 use crate::reply::io::Gathered;
 use crate::request::invocation::{ClientCall, Invocation};
 
@@ -81,9 +82,11 @@ pub(crate) fn run_without_keys(host: &mut impl MultiKeyHost, call: &ClientCall) 
     }
     let (command, args) = (invocation.command, &invocation.args);
     cx.io.count(command, args, &out, call.conn.key());
-    cx.answer(call.conn, call.wanted, &out);
-    // A client gets its script's own messages after the reply.
-    host.publish_script_messages(messages);
+    if messages.is_empty() {
+        return cx.answer(call.conn, call.wanted, &out);
+    }
+    let target = cx.io.target_of(call);
+    answer_script(host, target, out, &messages);
 }
 
 /// Runs any command on `scratch`, whose expiry times and `now` use the wall clock.

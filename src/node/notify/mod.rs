@@ -10,6 +10,7 @@ mod held;
 pub mod monitor;
 mod prefixes;
 pub(crate) mod pubsub;
+pub(crate) mod script_messages;
 pub mod tracking;
 pub(crate) mod wire;
 pub(crate) mod worker_marks;

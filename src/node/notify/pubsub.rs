@@ -392,15 +392,17 @@ impl PubSub {
                 self.act(PubsubAction::ToNode(node, published.clone()));
             }
             self.send_to_workers(&to.workers, &published);
-            let travels = !to.nodes.is_empty() || to.workers.iter().any(|it| *it != self.worker);
-            self.has_sent
-                .set(travels && !planted!(PublishAnsweredEarly));
+            (self.has_sent).set(to.leave(self.worker) && !planted!(PublishAnsweredEarly));
         }
         let here = to.here - self.subscribers.borrow().hidden_receivers(topic, channel);
         match reach {
             ClientReach::Cluster => here + to.elsewhere,
             ClientReach::Node | ClientReach::ReplicaPort => here,
         }
+    }
+
+    pub(super) fn is_heard_elsewhere(&self, topic: Topic, channel: &[u8]) -> bool {
+        (self.interests.destinations(topic, channel)).leave(self.worker)
     }
 
     /// Whether replies to PUBLISH wait for the end of the turn.

@@ -77,6 +77,8 @@ pub struct ReplyRouter {
     pub pending_io: Vec<PendingIo>,
     /// The `close-on-unknown` setting.
     pub(crate) closes_on_unknown: bool,
+    /// The next reply of a group is for [`Queues::publishers_replies`].
+    pub(crate) has_published: bool,
     /// `backup-log` is set.
     pub has_backup_log: bool,
     collectors: Slab<Collector>,
@@ -117,6 +119,8 @@ pub struct ReplyRouter {
 pub struct Queues {
     /// Replies to transaction steps.
     pub(crate) step_replies: Vec<StepReply>,
+    /// The replies of applied scripts whose messages are about to be published.
+    pub(crate) publishers_replies: Vec<(ReplyTo, Vec<u8>)>,
     /// Slow steps by transaction number. Each precedes its reply in `step_replies`.
     pub(crate) slow_steps: Vec<(u32, TimedCommand)>,
     /// Replies to [`Waiter::Run`].
@@ -198,6 +202,7 @@ impl ReplyRouter {
             buffers: ReplyBuffers::default(),
             pending_io: vec![PendingIo::default()],
             closes_on_unknown: false,
+            has_published: false,
             has_backup_log: false,
             collectors: Slab::new(),
             callbacks: Slab::new(),

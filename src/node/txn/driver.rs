@@ -35,6 +35,7 @@ use crate::context::Context;
 use crate::forward::misrouted::{is_stranded_script, MISROUTED, SPLIT_APART};
 use crate::multikey::gathered::{named_keys, AssumedRun, GatheredOutcome, Notifications};
 use crate::multikey::scan::pages::ListedPages;
+use crate::notify::script_messages;
 use crate::os::pool::ThreadPool;
 use crate::os::reached;
 use crate::os::region::free;
@@ -325,9 +326,10 @@ pub(super) fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>
                     }
                     timing::count_blind_write(&host.cx().io, &request);
                     host.record_reads(notifications.reads, true);
-                    respond(host, request, &reply);
                     host.cx_mut().io.note_events(notifications.events);
-                    host.publish_script_messages(notifications.messages);
+                    script_messages::publish(host, &notifications.messages, move |it| {
+                        respond(it, request, &reply)
+                    });
                 }
             }
             Some(action) => {

@@ -9,14 +9,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfort_commands::transactions::messages::SubscriptionChange;
 use ringfort_commands::transactions::pauses::OwnMessages;
 use ringfort_commands::transactions::{Queue, Reservation, Steps};
-use ringfort_commands::{ClientReach, Registered, Session, Topic};
+use ringfort_commands::{Registered, Session, Topic};
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::Args;
 
 use super::multi::{is_script, ExecHost};
 use crate::clients::OpenConn;
 use crate::context::Context;
+use crate::notify::script_messages::answer_script;
 use crate::notify::{self, events, NotifyHost};
+use crate::request::caller::Caller;
 
 /// The topic that a command subscribes to or leaves, with 1 or -1. SSUBSCRIBE is refused in a transaction.
 pub(super) fn subscription_of(command: &Registered) -> Option<(Topic, i64)> {
@@ -99,14 +101,17 @@ pub fn as_client<H: NotifyHost, R>(host: &mut H, client: u64, step: impl FnOnce(
     result
 }
 
-/// Publishes what a part of a transaction has produced.
-pub fn publish(host: &mut impl NotifyHost, client: u64, messages: OwnMessages) {
-    as_client(host, client, |host| {
+/// Publishes what a part of a transaction has produced. The connection gets a reply when the messages of its scripts have arrived.
+pub fn publish(
+    host: &mut impl NotifyHost,
+    session: &Session,
+    conn: &OpenConn,
+    messages: OwnMessages,
+) {
+    let target = host.cx_mut().io.target(conn, Caller::of(session), true);
+    as_client(host, session.id, |host| {
         events::publish_events(host, messages.events);
-        for it in messages.of_scripts {
-            let pubsub = &host.notifier().0.pubsub;
-            pubsub.publish(ClientReach::Cluster, it.topic, &it.channel, &it.message);
-        }
+        answer_script(host, target, b"+OK\r\n".to_vec(), &messages.of_scripts);
     });
 }
 

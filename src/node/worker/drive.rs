@@ -8,7 +8,6 @@ use super::turn::TURN_BYTES_MAX;
 use super::Worker;
 use crate::context::Context;
 use crate::group::split::split_in;
-use crate::multikey::MultiKeyHost;
 use crate::notify;
 use crate::offload::large_applies;
 use crate::os::clock::steady_clock;
@@ -312,7 +311,11 @@ impl Worker {
             self.cx.shared.topology.wake();
         }
         self.raft.publish_topology(&self.cx, place);
-        self.publish_script_messages(ringfort_commands::scripting::take_published());
+        let messages = ringfort_commands::scripting::take_published();
+        let replies = std::mem::take(&mut self.cx.io.queues.publishers_replies);
+        notify::script_messages::publish(self, &messages, move |it| {
+            (replies.into_iter()).for_each(|(to, reply)| it.cx.io.complete_with(to, reply));
+        });
         if self.cx.groups[place].databases.is_watched() {
             let group = &mut self.cx.groups[place];
             self.blocking

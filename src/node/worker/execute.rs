@@ -133,7 +133,10 @@ impl Worker {
             Plan::Script => {
                 let is_lower_case = invocation.args.at(0)[0].is_ascii_lowercase();
                 self.cx.io.outbox(call.conn).has_lower_case_scripts = is_lower_case;
-                scripts::run(self, session, call)
+                scripts::run(self, session, call);
+                if session.subscribed.is_any() {
+                    self.cx.io.outbox(call.conn).hold_messages();
+                }
             }
             Plan::Blocking if blocking::begin(self, session, call) => {}
             Plan::Blocking => self.run_now(call),

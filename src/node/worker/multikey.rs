@@ -1,8 +1,7 @@
 //! What the worker provides to [`crate::multikey`].
 
 use ringfort_cluster::GroupId;
-use ringfort_commands::scripting::{KeyPredictor, Said};
-use ringfort_commands::{ClientReach, Host};
+use ringfort_commands::scripting::KeyPredictor;
 use ringfort_protocol::OwnedArgs;
 
 use super::Worker;
@@ -46,20 +45,6 @@ impl MultiKeyHost for Worker {
 
     fn offload_keyless_script(&mut self, invocation: &Invocation, target: ReplyTo) {
         speculation::start_keyless(self, invocation, target);
-    }
-
-    fn publish_script_messages(&mut self, messages: Vec<Said>) {
-        for said in &messages {
-            (self.host).publish(
-                ClientReach::Cluster,
-                said.topic,
-                &said.channel,
-                &said.message,
-            );
-        }
-        if !messages.is_empty() {
-            crate::notify::run_actions(self);
-        }
     }
 
     fn record_reads(&mut self, reads: Vec<ReadOfCopy>, tells_leaders: bool) {

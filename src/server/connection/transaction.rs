@@ -127,7 +127,10 @@ impl Connection {
                 let earlier;
                 (earlier, rest) = rest.split_at(rest.partition_point(|it| it.place < place));
                 self.run_asides(earlier, &mut asides, &mut mode).await;
-                exec_messages::publish(&mut *self.local.worker.lock(), self.session.id, messages);
+                let publish = |worker: &mut Worker, session: &mut Session, conn: &OpenConn| {
+                    exec_messages::publish(worker, session, conn, messages);
+                };
+                self.capture_reply(publish).await;
                 self.local.want_turn();
             }
             self.run_asides(rest, &mut asides, &mut mode).await;

@@ -2,9 +2,12 @@
 
 use std::io::Write;
 
+use ringfort::node::os::simulated::PLANTED_BUG;
 use ringfort_commands::scripting::sha1_hex;
 
-use super::support::{ask, both_ways, next_reply, sleep, whole, TestCluster, TestConnection};
+use super::support::{
+    ask, both_ways, next_reply, sleep, whole, with_separate_groups, TestCluster, TestConnection,
+};
 use crate::plan::MILLISECOND;
 
 /// Sends inline commands that are separated by semicolons.
@@ -124,5 +127,46 @@ fn an_aborted_transaction_has_no_subscription_message_or_script() {
             let sha = String::from_utf8(sha1_hex(b"return(7)").into()).unwrap();
             assert_eq!(whole(&mut client, &["SCRIPT", "EXISTS", &sha]), "*1 :0");
         }
+    });
+}
+
+/// Publishes from a script of each kind and then through another node. Returns whether the messages have ever swapped.
+fn is_a_script_overtaken() -> bool {
+    let cluster = TestCluster::start();
+    let say = "redis.call([[PUBLISH]],[[news]],[[first]])";
+    let write = format!("{say}redis.call([[INCR]],KEYS[#KEYS])");
+    let scripts = [
+        format!("EVAL {say} 0"),
+        format!("EVAL {say} 2 a b"),
+        format!("EVAL {write} 1 a"),
+        format!("EVAL {write} 2 a b"),
+        format!("MULTI; EVAL {write} 1 a; EXEC"),
+    ];
+    let mut subscriber = cluster.connect(0);
+    assert_eq!(
+        whole(&mut subscriber, &["SUBSCRIBE", "news"]),
+        "*3 subscribe news :1"
+    );
+    let mut clients = [0, 1, 2].map(|at| cluster.connect(at));
+    (0..300).any(|round| {
+        let client = &mut clients[round % 3];
+        send(client, &format!("{}; PING end", scripts[round % 5]));
+        while next_reply(client) != "end" {}
+        ask(&mut clients[0], &["PUBLISH", "news", "second"]);
+        let lines = [(); 8].map(|()| next_reply(&mut subscriber));
+        [&lines[3], &lines[7]] != ["first", "second"]
+    })
+}
+
+#[test]
+fn no_message_passes_that_of_a_script_which_has_been_answered() {
+    both_ways(|| assert!(!is_a_script_overtaken()));
+}
+
+#[test]
+fn a_script_that_is_answered_before_its_message_arrives_is_found() {
+    with_separate_groups(|| {
+        PLANTED_BUG.get_or_init(|| "ScriptAnsweredEarly");
+        assert!(is_a_script_overtaken());
     });
 }

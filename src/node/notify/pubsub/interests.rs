@@ -48,6 +48,11 @@ pub struct Destinations {
 }
 
 impl Destinations {
+    /// Whether any of them is not this worker.
+    pub fn leave(&self, worker: u16) -> bool {
+        !self.nodes.is_empty() || self.workers.iter().any(|it| *it != worker)
+    }
+
     /// Collects workers, each with its number of subscriptions.
     pub fn of(sources: impl Iterator<Item = (SubscribedWorker, u32)>) -> Self {
         let mut to = Self::default();

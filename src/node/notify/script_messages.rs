@@ -1,0 +1,54 @@
+//! Publishes the messages of scripts. Like PUBLISH, a script is answered once its subscribers have them, so that no message which is
+//! published after that reply can pass them.
+
+use ringfort_commands::scripting::Said;
+use ringfort_commands::ClientReach;
+
+use super::{run_actions, NotifyHost};
+use crate::request::target::ReplyTo;
+
+pub(crate) fn answer_script<H: NotifyHost>(
+    host: &mut H,
+    target: ReplyTo,
+    reply: Vec<u8>,
+    messages: &[Said],
+) {
+    if let Some((outbox, _)) = host
+        .cx_mut()
+        .io
+        .outbox_for(&target)
+        .filter(|_| !messages.is_empty())
+    {
+        outbox.hold_messages();
+    }
+    publish(host, messages, move |it| {
+        it.cx_mut().io.complete_with(target, reply)
+    });
+}
+
+/// `answer` runs first if all subscribers are on this worker: a client gets its script's own messages after the reply. Otherwise that
+/// client's connection has to hold them back.
+pub(crate) fn publish<H: NotifyHost>(
+    host: &mut H,
+    messages: &[Said],
+    answer: impl FnOnce(&mut H) + Send + 'static,
+) {
+    if travel(host, messages) {
+        let target = host.call_back_later(|host, _| answer(host));
+        (host.notifier().0.pubsub.unconfirmed).push((target, Vec::new()));
+    } else {
+        answer(host);
+    }
+    for it in messages {
+        let pubsub = &host.notifier().0.pubsub;
+        pubsub.publish(ClientReach::Cluster, it.topic, &it.channel, &it.message);
+        run_actions(host);
+    }
+}
+
+/// Whether another worker or node has a subscriber for one of them.
+fn travel(host: &mut impl NotifyHost, messages: &[Said]) -> bool {
+    let pubsub = &host.notifier().0.pubsub;
+    (messages.iter()).any(|it| pubsub.is_heard_elsewhere(it.topic, &it.channel))
+        && !planted!(ScriptAnsweredEarly)
+}
