@@ -25,7 +25,7 @@ use crate::NodeId;
 
 /// A restarted group's first term is its first replica id times this. Ids only grow, so its leaders outrank those of
 /// the old group wherever leaders are compared by term.
-const TERMS_PER_ID: u64 = 1 << 16;
+pub(crate) const TERMS_PER_ID: u64 = 1 << 16;
 
 /// Whether an entry is the first one of a restarted group. A log reader that has read further must start over.
 #[must_use]

@@ -41,6 +41,13 @@ use std::fmt;
 /// second.
 pub const TERMS_FORGOTTEN_MAX: u64 = 1000;
 
+/// How many terms lie between two of a group. A group that may have lost committed entries skips [`TERMS_FORGOTTEN_MAX`] terms, so
+/// every later leader can tell from this. The jump of a group that restarts empty does not count.
+#[must_use]
+pub const fn terms_between(earlier: Term, later: Term) -> u64 {
+    later.0.saturating_sub(earlier.0) % crate::heal::TERMS_PER_ID
+}
+
 /// A replica's state, as reported by its node.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ReplicaStatus {

@@ -199,6 +199,10 @@ pub const LOCK_WAIT: Duration = secs(10);
 pub const LOCK_EXPIRY: Duration = secs(5);
 /// The interval at which locks are checked for expiry, and waiting RF.FORGET steps are sent.
 pub const LOCK_CHECK: Duration = millis(500);
+/// How often a leader that keeps other groups' parts of transactions asks those groups to sync them.
+pub const PARTS_SYNC: Duration = millis(500);
+/// How often a leader logs that it is still waiting for such parts after a power cut.
+pub const REPAIR_WARNING: Duration = secs(30);
 /// The interval at which a coordinator renews its locks.
 pub const LOCK_RENEWAL: Duration = secs(1);
 /// The first renewal comes this long after a command has moved to another thread. Divisions, joins and leadership transfers then wait

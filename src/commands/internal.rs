@@ -2,8 +2,10 @@
 
 pub mod effects;
 pub mod exclusive;
+pub mod parts;
 pub mod put_back;
 pub mod recording;
+pub mod redo;
 pub mod sessions;
 pub mod sizes;
 pub mod slot_flush;

@@ -130,6 +130,7 @@ static FAMILIES: &[&[Command]] = &[
     sets::COMMANDS,
     internal::two_phase::COMMANDS,
     internal::staged::COMMANDS,
+    internal::redo::COMMANDS,
     internal::sessions::COMMANDS,
     internal::uploads::COMMANDS,
     streams::ENTRIES,

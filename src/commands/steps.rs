@@ -1,18 +1,20 @@
 //! The steps of a transaction between groups and their answers, as types (docs/design/transactions.md).
 //!
-//! They travel and are logged as commands and replies, whose bytes must not change. This file alone knows their words.
+//! They travel and are logged as commands and replies, whose bytes must not change.
 //!
 //! ```text
 //! RF.LOCK id mode[:options] database key...
 //! RF.LOCKALL id mode map-version[:slots] key...
 //! RF.STAGE id head item...          the items are those of RF.EXEC
 //! RF.RESOLVE id query
-//! RF.SEAL id receipts
+//! RF.SEAL id receipts [sync | copies]
 //! RF.PREPARE id decider effect...   also RF.TAKE
 //! RF.COMMIT id others[;receipts] effect...
-//! RF.FINISH id ending
+//! RF.FINISH id ending [sync | copies]
 //! RF.RELEASE id                     also RF.OUTCOME and RF.FORGET
 //! ```
+//!
+//! [`redo`](crate::internal::redo) has the copies, and the words of RF.SYNC, RF.TRIM and RF.REDO.
 
 use ringfort_protocol::replies::integer;
 use ringfort_protocol::{Args, OwnedArgs};
@@ -34,10 +36,13 @@ pub enum StepKind {
     Outcome,
     Finish,
     Forget,
+    Sync,
+    Trim,
+    Redo,
 }
 
 impl StepKind {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 15] = [
         Self::Stage,
         Self::Finish,
         Self::Forget,
@@ -50,6 +55,9 @@ impl StepKind {
         Self::Take,
         Self::Commit,
         Self::Outcome,
+        Self::Sync,
+        Self::Trim,
+        Self::Redo,
     ];
 
     pub const fn name(self) -> &'static str {
@@ -66,6 +74,9 @@ impl StepKind {
             Self::Outcome => "RF.OUTCOME",
             Self::Finish => "RF.FINISH",
             Self::Forget => "RF.FORGET",
+            Self::Sync => "RF.SYNC",
+            Self::Trim => "RF.TRIM",
+            Self::Redo => "RF.REDO",
         }
     }
 
@@ -112,6 +123,12 @@ pub enum Step {
     Finish(Ending),
     /// Drop the record of the commit.
     Forget,
+    /// Sync the log, and say which transactions have ended in it.
+    Sync,
+    /// Drop the parts that other groups have synced.
+    Trim,
+    /// Apply the parts that were lost in a power cut.
+    Redo,
 }
 
 impl Step {
@@ -130,6 +147,9 @@ impl Step {
             StepKind::Outcome => Self::Outcome,
             StepKind::Finish => Self::Finish(Ending::parse(args.get(2)?)),
             StepKind::Forget => Self::Forget,
+            StepKind::Sync => Self::Sync,
+            StepKind::Trim => Self::Trim,
+            StepKind::Redo => Self::Redo,
         };
         Some((id_of(args)?, step))
     }
@@ -151,6 +171,8 @@ impl Step {
 
 const YES: &[u8] = b"1";
 const NO: &[u8] = b"0";
+/// The last word of an RF.FINISH or RF.SEAL whose reply waits until it is on disk.
+pub const AFTER_SYNC: &[u8] = b"sync";
 
 /// The id of a step's transaction.
 pub fn id_of(step: &Args) -> Option<TransactionId> {
@@ -307,6 +329,8 @@ pub struct StageHead {
     pub is_run: bool,
     /// One of these may use a key that an earlier one has pushed to. Blocked clients would have to be served in between.
     pub follows_push: bool,
+    /// The reply waits until the vote is on disk.
+    pub awaits_sync: bool,
     pub participants: SmallVec<[u32; 8]>,
 }
 
@@ -319,7 +343,8 @@ impl StageHead {
             u8::from(self.is_locked)
                 | u8::from(self.wants_replies) << 1
                 | u8::from(self.is_run) << 2
-                | u8::from(self.follows_push) << 3,
+                | u8::from(self.follows_push) << 3
+                | u8::from(self.awaits_sync) << 4,
         );
         head.extend(group_ids::words(&self.participants).flatten());
         head
@@ -336,6 +361,7 @@ impl StageHead {
             wants_replies: flags & 2 != 0,
             is_run: flags & 4 != 0,
             follows_push: flags & 8 != 0,
+            awaits_sync: flags & 16 != 0,
             participants: group_ids::read(shards).collect(),
         })
     }
@@ -354,6 +380,23 @@ pub const CHANGED: &[u8] = b"+CHANGED\r\n";
 pub const WATCHED: &[u8] = b"+WATCHED\r\n";
 /// The sender of a forwarded write has given up on it, so the transaction has aborted.
 pub const SETTLED: &[u8] = b"+SETTLED\r\n";
+
+/// Ends a vote that has a serial number. Any other reply ends with a line feed.
+const SERIAL_MARK: u8 = b'#';
+
+/// Appends the serial number (u64, little-endian) to the reply of a group that has voted. It may be that of a later vote.
+pub fn put_serial(serial: u64, reply: &mut Vec<u8>) {
+    reply.extend(serial.to_le_bytes());
+    reply.push(SERIAL_MARK);
+}
+
+/// A reply without its serial number, and that number.
+pub fn split_serial(reply: &[u8]) -> (&[u8], Option<u64>) {
+    match (reply.strip_suffix(&[SERIAL_MARK])).and_then(<[u8]>::split_last_chunk) {
+        Some((vote, serial)) => (vote, Some(u64::from_le_bytes(*serial))),
+        None => (reply, None),
+    }
+}
 
 // The coordinators of 0.6.0 compare the whole text of these errors.
 /// See [`StepError::Lost`].

@@ -56,6 +56,8 @@ impl Capability {
 
     // Transactions.
 
+    /// Groups keep each other's parts of a transaction, and redo those that they have lost.
+    pub const REDONE_PARTS: Self = Self::since(internal::staged::RUNS_SINCE);
     /// RF.TOMBSTONE.
     pub const TOMBSTONES: Self = Self::since(guards::TOMBSTONES_SINCE);
     /// A transaction's copies can come with their access history, instead of counting as uses.

@@ -33,6 +33,7 @@ mod pieced_map;
 mod prefetch;
 pub mod rdb;
 mod reach;
+mod redo;
 mod sessions;
 mod set;
 mod shared_deque;
@@ -83,6 +84,7 @@ pub use list::List;
 pub use murmur::murmur64a;
 pub use prefetch::prefetch;
 pub use reach::{reach_values, REACHED_TOGETHER};
+pub use redo::RedoNumber;
 pub use sessions::{
     Sessions, WriteId, WriteOutcome, WriteRun, REPLY_BYTES_MAX as SESSION_REPLY_BYTES_MAX,
     SESSIONS_KEY,

@@ -358,7 +358,7 @@ fn unsettled_at(
             "it has {membership:?}, but the topology has {placement:?}"
         ));
     }
-    if leader.databases.has_txn_records() {
+    if leader.has_records() {
         return Some("a transaction has not ended".to_string());
     }
     let (applied, all) = (leader.applied().0, members.all());

@@ -25,6 +25,7 @@ mod long_commands;
 mod metadata_leases;
 mod one_server;
 mod one_shard;
+mod power_cuts;
 mod restarted_publisher;
 mod script_cache;
 mod script_questions;

@@ -14,12 +14,14 @@ use crate::steps::{
 use crate::transactions::items::for_each_key_from;
 use ringfort_cluster::{slot_of, Old, SLOTS};
 use ringfort_protocol::{Args, Proto, Reply};
-use ringfort_store::{canonical_int, Databases, Deadline, Timestamp, TransactionId, TxnRecord};
+use ringfort_store::{
+    canonical_int, Databases, Deadline, RedoNumber, Timestamp, TransactionId, TxnRecord,
+};
 use smallvec::SmallVec;
 
 use super::sessions::{Receipts, SESSIONS_SINCE};
-use super::slot_flush;
 use super::two_phase::{put_words, words_bytes, PreparedStep, STEP, WORD_LENGTH_BYTES};
+use super::{parts, slot_flush};
 use crate::framework::spec::{Arity, Command, KeyFlags, Run};
 use crate::held_reads::run_or_hold;
 use crate::internal::effects::{slot_flushes, DatabaseWrite};
@@ -49,7 +51,7 @@ pub static COMMANDS: &[Command] = &[
     Command {
         name: StepKind::Seal.name(),
         summary: "Commits a transaction that was staged tentatively, and records its replies.",
-        arity: Arity::Exact(3),
+        arity: Arity::AtLeast(3),
         semantics: SESSIONS_SINCE,
         run: Run::Databases(seal),
         ..STEP
@@ -59,7 +61,7 @@ pub static COMMANDS: &[Command] = &[
 /// The last participant of a tentative RF.STAGE. It stands for the RF.SEAL.
 pub const TENTATIVE: u32 = 0xFFFF;
 
-/// From this semantics version on, a plain SET pins no key, each staged command gives its keys a version of its own, and a vote can be withdrawn.
+/// From this semantics version on, a plain SET pins no key, each staged command gives its keys a version of its own, and a vote has a serial number and can be withdrawn.
 pub const RUNS_SINCE: u16 = 12;
 
 /// The index of the first item of an RF.STAGE.
@@ -147,6 +149,10 @@ fn stage(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRe
             out.reserve(words_bytes(words.clone()));
             put_words(words, out);
         });
+        if call.semantics >= RUNS_SINCE {
+            let serial = databases.redo_number(RedoNumber::LastVote) + 1;
+            databases.raise_redo_number(RedoNumber::LastVote, serial);
+        }
         reply.raw(STAGED);
         return Ok(());
     }
@@ -203,7 +209,7 @@ fn keys_of_writes<'a>(
 }
 
 /// Runs the writes among `items`. They were counted when their replies were computed.
-fn apply(databases: &mut Databases, stamp: &Call, items: Items) {
+pub(super) fn apply(databases: &mut Databases, stamp: &Call, items: Items) {
     let (_uncounted, mut unread) = (tally::uncounted(), Vec::new());
     let all = items.filter_map(Item::command).zip(1..);
     let writes = Vec::from_iter(all.filter(|it| it.0 .1.is_write));
@@ -293,6 +299,7 @@ fn resolve(databases: &mut Databases, call: &Call, reply: &mut Reply) -> Command
             reply.raw(STAGED)
         }
         Some(TxnRecord::Committed { .. }) => reply.raw(COMMITTED),
+        _ if parts::is_kept(databases, id) => reply.raw(COMMITTED),
         _ => {
             // Its RF.STAGE may still be on its way, with the old fence.
             databases.raise_fence();
@@ -364,6 +371,10 @@ fn seal(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRes
     let id = id_of(&call.args).ok_or(CommandError::new("ERR invalid transaction id"))?;
     let receipts = Receipts(call.arg(2));
     match databases.txn_record(id) {
+        Some(TxnRecord::Staged { .. }) if parts::is_distrusted(databases, &call.args) => {
+            databases.remove_txn_record(id);
+            reply.raw(ABORTED);
+        }
         Some(TxnRecord::Staged { participants, step }) if receipts.are_admitted(databases) => {
             databases.remove_txn_record(id);
             commit(databases, call, &step);
@@ -371,6 +382,7 @@ fn seal(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRes
             others.pop_if(|last| *last == TENTATIVE);
             databases.put_txn_record(id, &TxnRecord::Committed { others });
             receipts.record(databases, call.now);
+            parts::keep(databases, call, id)?;
             reply.raw(COMMITTED);
         }
         Some(TxnRecord::Staged { .. }) => {
@@ -518,7 +530,7 @@ pub fn is_stageable(command: &Registered) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use ringfort_protocol::OwnedArgs;
 
     use super::*;
@@ -527,13 +539,14 @@ mod tests {
 
     const ID: TransactionId = TransactionId(*b"transaction 0001");
 
-    fn stage(group: &mut TestGroup, fence: u64, participants: &[u32], items: &str) -> Vec<u8> {
+    pub fn stage(group: &mut TestGroup, fence: u64, participants: &[u32], items: &str) -> Vec<u8> {
         let head = StageHead {
             fence,
             ran_at: Timestamp(0),
             is_locked: false,
             is_run: false,
             follows_push: false,
+            awaits_sync: false,
             wants_replies: true,
             participants: participants.into(),
         };
@@ -656,6 +669,7 @@ mod tests {
                 is_locked: false,
                 is_run: false,
                 follows_push: false,
+                awaits_sync: false,
                 wants_replies: false,
                 participants: [0][..].into(),
             };

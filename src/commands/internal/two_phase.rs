@@ -13,7 +13,7 @@ use super::exclusive::EXCLUSIVE_SINCE;
 use super::held_in;
 use super::sessions::Receipts;
 use super::slot_flush::PURGE_SLOTS;
-use super::staged::{self};
+use super::{parts, staged};
 use crate::framework::spec::{Arity, Command, CommandFamily, Flags, Run, Spread};
 use crate::internal::effects::DatabaseWrite;
 use crate::large_work::expect_encoded;
@@ -87,7 +87,7 @@ pub static COMMANDS: &[Command] = &[
     Command {
         name: StepKind::Finish.name(),
         summary: "Applies or discards the prepared effects of a transaction.",
-        arity: Arity::Exact(3),
+        arity: Arity::AtLeast(3),
         run: Run::Databases(finish),
         ..STEP
     },
@@ -436,7 +436,13 @@ fn finish(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandR
             databases.raise_fence()
         }
         // It was finished before, or never prepared.
-        None | Some(TxnRecord::Committed { .. }) => {}
+        None => {}
+        Some(TxnRecord::Committed { .. }) => parts::keep(databases, call, id)?,
+        Some(_) if parts::is_distrusted(databases, &call.args) => {
+            return Err(CommandError::new(
+                "TRYAGAIN a group has lost power; the participants finish the transaction",
+            ));
+        }
         Some(record) if ending == Ending::Void => {
             databases.remove_txn_record(id);
             databases.note_voided(id);
@@ -458,6 +464,7 @@ fn finish(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandR
                 let mut others = participants;
                 others.pop_if(|last| *last == staged::TENTATIVE);
                 databases.put_txn_record(id, &TxnRecord::Committed { others });
+                parts::keep(databases, call, id)?;
             }
         }
     }

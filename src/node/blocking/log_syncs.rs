@@ -1,4 +1,4 @@
-//! Syncs logs when WAITAOF asks for it, and tells a leader what its followers have on disk. Raft
+//! Syncs logs when WAITAOF or a step of a transaction asks for it, and tells a leader what its followers have on disk. Raft
 //! only reports what they have written, which under `everysec` may still be in the page cache.
 //!
 //! Messages may be lost. WAITAOF polls the leader, which then asks again.
@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use ringfort_cluster::{codec, GroupId, Index, Monotonic, NodeId, ReplicaId, Term};
 
 use super::BlockingHost;
+use crate::context::Context;
 use crate::forward::wire::put_sync;
+use crate::request::target::ReplyTo;
 
 /// A request without an answer is repeated after this time.
 const REPEAT_US: u64 = 50_000;
@@ -49,6 +51,8 @@ pub struct LogSyncs {
     is_running: bool,
     /// The answers to send after the next sync, by leader and group.
     answers: BTreeMap<(NodeId, GroupId), ReplicaEntry>,
+    /// The same for the replies to steps.
+    replies: Vec<(ReplyTo, Vec<u8>)>,
 }
 
 /// Counts the followers of the group at `place` that have synced the committed entry at `index`.
@@ -120,6 +124,32 @@ fn on_request(host: &mut impl BlockingHost, leader: NodeId, entry: ReplicaEntry)
     }
 }
 
+/// Delivers the replies that need the log to be on disk, once it is. Called at the end of each turn.
+#[inline]
+pub(crate) fn answer_steps(host: &mut impl BlockingHost) {
+    let (blocking, cx) = host.blocking();
+    let (queued, waiting) = (
+        &mut cx.io.queues.unsynced_replies,
+        &mut blocking.syncs.replies,
+    );
+    if queued.is_empty() && waiting.is_empty() {
+        return;
+    }
+    waiting.append(queued);
+    // Unit tests count turns, so they cannot wait for the disk thread. The simulation covers that wait.
+    match cx.log.syncs_later() && !cfg!(test) {
+        true => start_sync(host),
+        false => deliver(cx, std::mem::take(waiting)),
+    }
+}
+
+fn deliver(cx: &mut Context, replies: Vec<(ReplyTo, Vec<u8>)>) {
+    cx.flush_wanted |= !replies.is_empty();
+    for (target, reply) in replies {
+        cx.io.complete_with(target, reply);
+    }
+}
+
 /// Has the disk thread sync all that this worker has written, unless it is still syncing.
 pub(super) fn start_sync<H: BlockingHost>(host: &mut H) {
     let (blocking, cx) = host.blocking();
@@ -128,6 +158,7 @@ pub(super) fn start_sync<H: BlockingHost>(host: &mut H) {
     };
     let (syncer, answers) = (wal.syncer(), std::mem::take(&mut blocking.syncs.answers));
     let (shared, worker) = (cx.shared.clone(), cx.number);
+    let count = blocking.syncs.replies.len();
     let submitted = host.disk_worker().submit(move || {
         // A failure is kept, and the log's next write reports it.
         let is_synced = syncer.sync().is_ok();
@@ -137,9 +168,11 @@ pub(super) fn start_sync<H: BlockingHost>(host: &mut H) {
             }
             let syncs = &mut host.blocking().0.syncs;
             syncs.is_running = false;
-            if !syncs.answers.is_empty() {
+            let replies = Vec::from_iter(syncs.replies.drain(..count * usize::from(is_synced)));
+            if !syncs.answers.is_empty() || is_synced && !syncs.replies.is_empty() {
                 start_sync(host);
             }
+            deliver(host.cx_mut(), replies);
         });
     });
     host.blocking().0.syncs.is_running = submitted.is_ok();

@@ -49,6 +49,11 @@ impl WorkerLog {
         }
     }
 
+    /// `--durability everysec`: a power cut can lose what was acknowledged.
+    pub(crate) fn syncs_later(&self) -> bool {
+        self.wal.is_some() && !self.sync_always
+    }
+
     /// Records how long replicas have waited for a record.
     #[inline]
     pub(crate) fn note_duration(&mut self, node: &NodeState, bytes: usize, nanos: u64) {

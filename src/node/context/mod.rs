@@ -220,6 +220,11 @@ impl Context {
         self.shared.cluster_state().replica(group).is_some()
     }
 
+    /// Whether the groups of a transaction keep each other's parts, to redo them after a power cut.
+    pub(crate) fn keeps_parts(&self) -> bool {
+        self.log.syncs_later() && self.has(Capability::REDONE_PARTS)
+    }
+
     /// Whether a group has joined another one and has been dissolved.
     pub(crate) fn is_retired(&self, group: GroupId) -> bool {
         self.reader.map.has_joined(group)

@@ -51,6 +51,9 @@ pub fn concerns_records(call: &Invocation) -> bool {
                     | StepKind::Finish
                     | StepKind::Forget
                     | StepKind::Release
+                    | StepKind::Sync
+                    | StepKind::Trim
+                    | StepKind::Redo
             )
         )
 }

@@ -9,10 +9,12 @@ use ringfort_commands::events::run_write;
 use ringfort_commands::internal::sessions::ANCHOR;
 use ringfort_commands::internal::staged::{self};
 use ringfort_commands::internal::uploads;
-use ringfort_commands::steps::{Step, ABORTED, COMMITTED, STAGED};
+use ringfort_commands::steps::{put_serial, Answer, Step, StepKind, ABORTED, COMMITTED, STAGED};
 use ringfort_commands::{scripting, tally, Call, CommandError, CommandResult, Run};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply, ReplyLimit};
-use ringfort_store::{reach_values, zero_copy_scope, Rng, Timestamp, WriteRun, REACHED_TOGETHER};
+use ringfort_store::{
+    reach_values, zero_copy_scope, RedoNumber, Rng, Timestamp, WriteRun, REACHED_TOGETHER,
+};
 
 use super::large_apply::{Hindrance, Progress, Work};
 use super::pending::{self, Commands, PendingCommand};
@@ -480,6 +482,15 @@ impl GroupReplica {
         self.scratch.is_incomplete = reply.finish(0);
         if !reads.is_empty() {
             self.scratch.hold(call.seed, reads);
+        }
+        if matches!(
+            pending.command.step,
+            Some(StepKind::Stage | StepKind::Resolve)
+        ) && Capability::REDONE_PARTS.is_in(call.semantics)
+            && Answer::of(&self.scratch.reply) == Answer::Data
+        {
+            let serial = self.databases.redo_number(RedoNumber::LastVote);
+            put_serial(serial, &mut self.scratch.reply);
         }
         if untouched {
             self.databases

@@ -87,7 +87,7 @@ impl RecentChanges {
                     for_each_written_key_of_record(record, visit)
                 }
                 (Step::Finish(_), None) if databases.is_undecided(id) => return false,
-                (Step::Commit, _) => return false,
+                (Step::Commit | Step::Redo, _) => return false,
                 _ => {}
             }
             true

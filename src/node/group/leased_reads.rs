@@ -96,7 +96,7 @@ impl GroupReplica {
     /// Requests, renews or returns the read lease. To be called on every tick. `is_useful`: the node
     /// has readers, and may serve them from its followers.
     pub fn tick_read_lease(&mut self, is_useful: bool, now: Monotonic) {
-        let is_useful = is_useful && !self.standing.is_misaligned;
+        let is_useful = is_useful && !self.standing.is_misaligned && !self.needs_repair();
         let slots = self.slots().len();
         let (state, applied) = (&mut self.leased_reads, self.applied.0);
         let reads = i64::from(std::mem::take(state.reads.get_mut()));

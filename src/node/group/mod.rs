@@ -19,6 +19,7 @@ pub(crate) mod position;
 pub mod propagation;
 mod proposals;
 mod reads;
+pub(crate) mod repair;
 mod replies;
 mod scratch;
 mod scripts;
@@ -106,6 +107,8 @@ pub struct GroupReplica {
     changes: changes::RecentChanges,
     late_replies: late_replies::LateReplies,
     split: split::SplitState,
+    /// Only while this replica leads.
+    pub(crate) repair: Option<Box<repair::Repair>>,
 }
 
 /// How far a replica's files are behind its memory.
@@ -162,6 +165,7 @@ impl GroupReplica {
             changes: Default::default(),
             late_replies: Default::default(),
             split: Default::default(),
+            repair: None,
         };
         if let Some(owned) = split::ownership_in(&group.databases) {
             group.set_routed_slots(Some((owned.slots, MapVersion::ZERO)));
@@ -206,7 +210,8 @@ impl GroupReplica {
     /// Whether the worker's periodic tasks must go on visiting it, although nothing has woken it.
     pub fn needs_upkeep(&self, wall_ahead_ms: i64) -> bool {
         let standing = &self.standing;
-        let has_transactions = self.is_locked() || self.leads() && self.databases.has_txn_records();
+        let has_transactions =
+            self.is_locked() || self.leads() && (self.has_records() || self.needs_repair());
         standing.is_held
             && (!self.is_quiescent()
                 || !self.replica.is_quiescent()

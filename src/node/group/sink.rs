@@ -10,6 +10,7 @@ use ringfort_commands::{for_each_key, tally, Call};
 use ringfort_protocol::Args;
 use ringfort_store::{KeyEvents, Timestamp};
 
+use super::repair::awaits_sync;
 use super::{GroupReplica, PendingCommand, ReplySink, SuspendedCall};
 use crate::reply::deferred::{KeyWalk, LargeRead};
 use crate::reply::io::{Forwarded, Gathered, ReplyRouter};
@@ -153,7 +154,9 @@ fn reply_to_any(io: &mut ReplyRouter, pending: &PendingCommand, args: &Args, rep
             &pending.target,
         );
     }
-    if io.has_published {
+    if pending.command.step.is_some() && awaits_sync(args, reply) {
+        return (io.queues.unsynced_replies).push((pending.target, reply.to_vec()));
+    } else if io.has_published {
         return (io.queues.publishers_replies).push((pending.target, reply.to_vec()));
     }
     io.complete(pending.target, reply);

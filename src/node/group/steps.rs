@@ -6,7 +6,7 @@ use ringfort_commands::internal::exclusive::{list_some, lists_all, write_sizes};
 use ringfort_commands::internal::sessions::SESSION;
 use ringfort_commands::internal::SLOT_KEYS;
 use ringfort_commands::search::POSITION;
-use ringfort_commands::steps::{LockMode, Step, Ticket, LOST, STALLED, TAKEN, WATCHED};
+use ringfort_commands::steps::{Ending, LockMode, Step, Ticket, LOST, STALLED, TAKEN, WATCHED};
 use ringfort_commands::Call;
 use ringfort_protocol::{OwnedArgs, Reply};
 use ringfort_store::{Databases, Keyspace, TxnRecord, ValueRef};
@@ -20,6 +20,7 @@ use crate::request::line::CommandLine;
 use crate::request::target::ReplyTo;
 
 const IN_PROGRESS: &str = "TRYAGAIN the transaction is still in progress";
+const REPAIRING: &str = "TRYAGAIN the group is recovering from a power cut";
 const RENEWED: &str = "RF.RENEWED the step needs no reply";
 const INVALID: &str = "ERR invalid transaction step";
 const TOO_LARGE: &str = "ERR the script reads too much data from keys that are not in KEYS; run it in steps. No changes were made";
@@ -62,6 +63,13 @@ impl GroupReplica {
         let Some((id, step)) = Step::parse(kind, &call.args) else {
             return Admission::Refused(INVALID);
         };
+        let may_abort = matches!(
+            step,
+            Step::Resolve(_) | Step::Seal | Step::Finish(Ending::Abort)
+        );
+        if may_abort && self.may_have_lost(id) {
+            return Admission::Refused(REPAIRING);
+        }
         let locks = self.locks_mut();
         let require = |condition: bool, error| match condition {
             true => Admission::GoesOn,
@@ -108,7 +116,9 @@ impl GroupReplica {
                 Admission::GoesOn
             }
             Step::Outcome => require(locks.revoke(id, caller_of(&target)), IN_PROGRESS),
-            Step::Resolve(_) | Step::Forget => Admission::GoesOn,
+            Step::Resolve(_) | Step::Forget | Step::Sync | Step::Trim | Step::Redo => {
+                Admission::GoesOn
+            }
         }
     }
 
@@ -123,6 +133,11 @@ impl GroupReplica {
             locks.release(id);
         }
         locks.take_ready(now)
+    }
+
+    /// Whether it stores anything about transactions that other groups may need.
+    pub fn has_records(&self) -> bool {
+        self.databases.has_txn_records() || !self.databases.groups_with_parts().is_empty()
     }
 
     /// Whether a transaction may be about to flush or swap databases here.
@@ -164,6 +179,8 @@ impl GroupReplica {
                 }
             }
         }
+        self.repair = None;
+        self.update_repair();
         waiting
     }
 

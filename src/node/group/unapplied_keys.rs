@@ -163,6 +163,7 @@ impl UnappliedKeys {
             }
             // The keys of these are undecided until the transaction is finished.
             Some(StepKind::Finish | StepKind::Seal | StepKind::Resolve | StepKind::Forget) => {}
+            Some(StepKind::Sync | StepKind::Trim) => {}
             // Keys that have expired, or are about to, are never read at a follower.
             _ if matches!(command.command.name, "RF.SWEEP" | "RF.SWEEPFIELDS") => {}
             _ => {

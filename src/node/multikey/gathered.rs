@@ -25,6 +25,9 @@ use crate::request::invocation::Invocation;
 /// The overhead of logging and applying one command, expressed in value bytes.
 const STEP_BYTES: usize = 1 << 10;
 
+/// The cost up to which the commands on a key are logged because they may have to be redone.
+const REDONE_BYTES_MAX: usize = 2 << 20;
+
 /// The result of a command on gathered keys.
 pub struct GatheredOutcome {
     pub reply: Vec<u8>,
@@ -38,6 +41,8 @@ pub struct GatheredOutcome {
     /// The group and the new value of each key whose commands may have removed or postponed an
     /// expiry time. Two-phase commit logs the value: the old one may be gone before the commands.
     extended: BTreeMap<(u16, Vec<u8>), (GroupId, DetachedValue)>,
+    /// A value is logged in place of commands that should have been kept: see [`ScratchDatabases::keeps_commands`].
+    pub has_lost_commands: bool,
     /// The large values in `effects`, so that local groups need not decode them from the log.
     pub values: Vec<(GroupId, Gathered)>,
     pub notifications: Notifications,
@@ -71,6 +76,7 @@ impl GatheredOutcome {
             effects: Vec::new(),
             expiries: Vec::new(),
             extended: BTreeMap::new(),
+            has_lost_commands: false,
             values: Vec::new(),
             notifications: Notifications::default(),
             views: Vec::new(),
@@ -117,6 +123,8 @@ pub struct ScratchDatabases {
     expiring: BTreeSet<(u16, Vec<u8>)>,
     /// See [`Gathered::access`].
     reports_reads: bool,
+    /// The effects may be redone after a power cut. A key's new value would then bring back a part of an earlier transaction that was lost.
+    pub keeps_commands: bool,
 }
 
 impl ScratchDatabases {
@@ -128,6 +136,7 @@ impl ScratchDatabases {
             large,
             expiring,
             reports_reads: false,
+            keeps_commands: false,
         };
         table.put(found, now);
         table
@@ -208,8 +217,12 @@ impl ScratchDatabases {
             let effect = |args| (group_of(key), Effect { database, args });
             // Storing the value would give the key a new version.
             let keeps_version = writes.iter().all(|it| it.keeps_version);
-            let commands =
-                commands.filter(|it| keeps_version || self.are_cheaper(it, database, key, now));
+            let wants_commands = self.keeps_commands && commands.is_some();
+            let commands = commands.filter(|it| {
+                let is_kept = wants_commands && cost_of(it) <= REDONE_BYTES_MAX;
+                keeps_version || is_kept || self.are_cheaper(it, database, key, now)
+            });
+            outcome.has_lost_commands |= wants_commands && commands.is_none();
             let are_timeless = commands.iter().flatten().all(RecordedCommand::is_timeless);
             if let Some(commands) = commands {
                 outcome.effects.extend(
@@ -292,10 +305,9 @@ impl ScratchDatabases {
         now: Timestamp,
     ) -> bool {
         let keyspace = self.databases.keyspace(database);
-        let bytes = commands.iter().map(|it| it.payload_bytes() + STEP_BYTES);
         match keyspace.key_bytes(key, now) {
             Some(_) if (keyspace.peek(key, now)).is_some_and(|value| value.is_bare()) => true,
-            Some(value_bytes) => bytes.sum::<usize>() < value_bytes,
+            Some(value_bytes) => cost_of(commands) < value_bytes,
             // The key may have been created and removed again, which WATCH has to notice.
             None => commands.len() > 1,
         }
@@ -372,6 +384,14 @@ impl ScratchDatabases {
         }
         (args, Some(held))
     }
+}
+
+/// In bytes of a value.
+fn cost_of(commands: &[RecordedCommand]) -> usize {
+    commands
+        .iter()
+        .map(|it| it.payload_bytes() + STEP_BYTES)
+        .sum()
 }
 
 /// The database from which a command's keys are copied. `None` stands for all.

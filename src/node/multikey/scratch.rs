@@ -55,7 +55,9 @@ pub(crate) fn load(
     found: Vec<Gathered>,
     now: Timestamp,
 ) -> ScratchDatabases {
-    ScratchDatabases::new(empty_databases(cx, only), found, now)
+    let mut table = ScratchDatabases::new(empty_databases(cx, only), found, now);
+    table.keeps_commands = cx.keeps_parts() && !planted!(ValuesRedone);
+    table
 }
 
 /// Runs a data command whose arguments name no key. It fails, or answers for an empty keyspace.

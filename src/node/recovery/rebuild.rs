@@ -18,7 +18,7 @@ use crate::group::GroupReplica;
 pub(super) struct Rebuild<'a> {
     pub inputs: &'a RecoveryInputs<'a>,
     /// If other nodes lost power too, whatever is left here may be needed.
-    lost_power: bool,
+    pub lost_power: bool,
     /// The group and ID of each discarded replica, by its number in the files.
     pub discarded: BTreeMap<GroupNumber, (GroupId, ReplicaId)>,
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use ringfort_cluster::assignments::{replica_assignments, Since};
 use ringfort_cluster::replica::Membership;
+use ringfort_cluster::suspects::TERMS_FORGOTTEN_MAX;
 use ringfort_cluster::topology::{Topology, META_GROUP};
 use ringfort_cluster::{
     Config, Epoch, GroupId, GroupMap, GroupNumber, HardState, Index, NodeId, Replica, ReplicaId,
@@ -224,7 +225,12 @@ impl<'a> RecoveryInputs<'a> {
                 true => Membership::of_voters((1..=3).map(ReplicaId)),
                 false => local.membership.clone(),
             };
-            let restored = restored(local, hard_state.copied(), membership);
+            let mut restored = restored(local, hard_state.copied(), membership);
+            // This makes its group repair itself. A suspect skips as many terms in its election.
+            if rebuild.lost_power && !self.state.is_suspect(group) && group != META_GROUP {
+                let state = &mut restored.hard_state;
+                (state.term, state.vote) = (Term(state.term.0 + TERMS_FORGOTTEN_MAX), ReplicaId(0));
+            }
             match Replica::new(&config(group, id), restored) {
                 Ok(replica) => {
                     local.replica = replica;

@@ -119,6 +119,8 @@ pub struct ReplyRouter {
 pub struct Queues {
     /// Replies to transaction steps.
     pub(crate) step_replies: Vec<StepReply>,
+    /// Those that must wait until the log is on disk.
+    pub(crate) unsynced_replies: Vec<(ReplyTo, Vec<u8>)>,
     /// The replies of applied scripts whose messages are about to be published.
     pub(crate) publishers_replies: Vec<(ReplyTo, Vec<u8>)>,
     /// Slow steps by transaction number. Each precedes its reply in `step_replies`.

@@ -13,16 +13,18 @@
 mod exclusive;
 mod locking;
 mod parallel;
+mod power_cuts;
 mod queueing;
 mod sealing;
 mod stalling;
 mod two_phase;
 
 use ringfort_cluster::{GroupId, MapVersion};
+use ringfort_commands::internal::redo::Share;
 use ringfort_commands::internal::two_phase::Effects;
 use ringfort_commands::report::DatabaseSize;
 use ringfort_commands::steps::{
-    Answer, Ending, LockMode, Query, StepError, StepKind, Ticket, STALLED,
+    split_serial, Answer, Ending, LockMode, Query, StepError, StepKind, Ticket, STALLED,
 };
 use ringfort_protocol::{Args, OwnedArgs, Proto};
 use ringfort_store::{Timestamp, TransactionId};
@@ -32,6 +34,7 @@ use crate::group::wanted::Bounds;
 use crate::reply::collector::ExecLayout;
 pub(super) use exclusive::Exclusion;
 pub(super) use locking::COPY;
+pub(super) use power_cuts::Protection;
 
 pub(super) const UNKNOWN: &[u8] = b"-UNKNOWN lost contact with a group of the transaction; the command may or may not have been applied\r\n";
 
@@ -88,6 +91,8 @@ pub struct Participant {
     pub(super) effects: Effects,
     /// The number of arguments in `effects`; kept after they have been prepared.
     effect_args: usize,
+    /// What the others keep of it, with [`Protection::Copies`].
+    share: Share,
     /// Its reply to RF.STAGE.
     replies: Vec<u8>,
     /// The group's fence, as far as is known.
@@ -231,6 +236,7 @@ pub struct Coordinator {
     /// Ordered by group, followed by the extra ones.
     pub participants: Vec<Participant>,
     pub protocol: Protocol,
+    pub protection: Protection,
     /// If many participants turn out to be only read, they are released before the others stage.
     /// That takes another round trip, and saves three log entries for each of them.
     pub releases_readers: bool,
@@ -273,6 +279,7 @@ impl Coordinator {
             id,
             participants,
             protocol,
+            protection: Protection::None,
             releases_readers: false,
             is_run: false,
             follows_push: false,
@@ -330,8 +337,14 @@ impl Coordinator {
     }
 
     /// Takes over a transaction that `group` has committed and `others` may not have finished.
-    pub fn after_commit(id: TransactionId, group: GroupId, others: &[u32]) -> (Self, Vec<Step>) {
+    pub fn after_commit(
+        id: TransactionId,
+        group: GroupId,
+        others: &[u32],
+        protection: Protection,
+    ) -> (Self, Vec<Step>) {
         let mut coordinator = Self::of_orphan(id, group, others);
+        coordinator.protection = protection;
         coordinator.decide(Ending::Commit);
         let steps = coordinator.finish();
         (coordinator, steps)
@@ -397,6 +410,14 @@ impl Coordinator {
         if !std::mem::take(&mut self.participants[at].is_awaited) {
             return Vec::new();
         }
+        let (reply, serial) = split_serial(reply);
+        let share = &mut self.participants[at].share;
+        // The first one is exact. A later one is from a synced log, so it is never redone.
+        share.serial = if share.serial == 0 {
+            serial.unwrap_or(0)
+        } else {
+            share.serial
+        };
         let reply = Replied::of(reply);
         match self.stage {
             Stage::Forwarded if reply.bytes == MISROUTED => {
@@ -517,10 +538,11 @@ impl Coordinator {
             Some(Ending::Commit),
             "invariant 17: only a commit is applied"
         );
-        let id = self.id;
-        self.broadcast(Stage::Finishing, Self::forget, |_, it| {
-            it.is_prepared.then(|| Ending::Commit.args(id))
-        })
+        let step = |(at, it): (usize, &Participant)| {
+            (it.is_prepared).then(|| self.protected(at, Ending::Commit.args(self.id)))
+        };
+        let mut steps = Vec::from_iter(self.participants.iter().enumerate().map(step));
+        self.broadcast(Stage::Finishing, Self::forget, |at, _| steps[at].take())
     }
 
     /// Drops the commit records, which no participant needs any more.

@@ -22,11 +22,12 @@ use ringfort_store::TransactionId;
 
 use super::batches::Batches;
 use super::contention::Contention;
-use super::coordinator::{Coordinator, CoordinatorAction, Step};
+use super::coordinator::{Coordinator, CoordinatorAction, Protection, Step};
 use super::local_copy::LocalCopies;
 use super::offload::{Inputs, Work, Worked};
 use super::orphans::Orphans;
 use super::pause::{Paused, UNFINISHED};
+use super::power_cuts::Syncs;
 use super::request::{Claim, TransactionRequest};
 use super::run_locked::take_listed;
 use super::steps::{release_locks_of, LargeStep};
@@ -78,6 +79,7 @@ pub struct Transactions {
     pub(super) orphans: Orphans,
     /// By transaction number and participant.
     pub(super) unreleased: BTreeMap<(u32, u16), Unreleased>,
+    pub(super) syncs: Syncs,
     /// By group, the steps that drop commit records. They wait to share another step's log entry.
     pub(super) forgets: BTreeMap<GroupId, Vec<OwnedArgs>>,
     /// The places of its groups that have a lock table.
@@ -425,6 +427,9 @@ impl RunningTransaction {
             }
             Ok((outcome, effects)) => {
                 self.notifications = outcome.notifications;
+                if outcome.has_lost_commands {
+                    self.coordinator.protection = Protection::Syncs;
+                }
                 for (group, value) in outcome.values {
                     self.outputs.entry(group).or_default().push(value);
                 }

@@ -23,6 +23,7 @@ pub(crate) mod orphans;
 pub mod pause;
 pub(crate) mod pipeline;
 mod plan;
+mod power_cuts;
 pub(crate) mod request;
 mod run_locked;
 pub(crate) mod runs;

@@ -18,7 +18,7 @@ use ringfort_commands::tally::{self, CommandTally, SlowCall};
 use ringfort_commands::transactions::on_copies::{with_pages, Pages};
 use ringfort_commands::{Call, CommandError, CommandFamily};
 use ringfort_protocol::{Args, OwnedArgs, Reply};
-use ringfort_store::{Databases, EventFilter, Timestamp, Value};
+use ringfort_store::{EventFilter, Timestamp, Value};
 
 use super::coordinator::{Participant, STAGE_BYTES_MAX};
 use super::request::TransactionRequest;
@@ -217,8 +217,12 @@ pub struct WorkResult {
 }
 
 impl Work {
-    /// `databases` must be empty.
-    pub(super) fn new(request: &TransactionRequest, databases: Databases, map: GroupMap) -> Self {
+    /// `scratch` must be empty.
+    pub(super) fn new(
+        request: &TransactionRequest,
+        scratch: ScratchDatabases,
+        map: GroupMap,
+    ) -> Self {
         let now = Timestamp::default();
         Self {
             call: SharedCall {
@@ -237,7 +241,7 @@ impl Work {
             may_run_again: request.may_run_again(),
             slots: request.covered_slots(),
             map,
-            scratch: ScratchDatabases::new(databases, Vec::new(), now),
+            scratch,
             inputs: Inputs::default(),
             bytes: 0,
             keys: request.keys.len(),

@@ -9,7 +9,7 @@ use ringfort_store::{TransactionId, TxnRecord};
 
 use super::coordinator::Coordinator;
 use super::driver::{self, RunningTransaction, Transactions};
-use super::{steps, TxnHost};
+use super::{plan, steps, TxnHost};
 use crate::group::GroupReplica;
 
 /// The number of scans that have seen each record, by group and transaction.
@@ -75,15 +75,19 @@ pub(crate) fn clean_up(host: &mut impl TxnHost) {
     }
 }
 
-/// Renews the locks that are in use, ends stalled batches, and takes over orphans. To be called once per cycle.
+/// Renews the locks that are in use, ends stalled batches, attends to power cuts, and takes over orphans. To be called once per cycle.
 pub(crate) fn recover(host: &mut impl TxnHost) {
     driver::renew_locks(host);
     super::stalls::end_stalled(host);
+    super::power_cuts::on_cycle(host);
     let (transactions, cx) = host.transactions_and_cx();
+    let protection = plan::protection(cx);
     for (group, id, record) in transactions.find_orphans(cx.active_groups().filter(|it| it.leads()))
     {
         let (coordinator, steps) = match record {
-            TxnRecord::Committed { others } => Coordinator::after_commit(id, group, &others),
+            TxnRecord::Committed { others } => {
+                Coordinator::after_commit(id, group, &others, protection)
+            }
             TxnRecord::Prepared { decider, .. } => {
                 Coordinator::in_doubt(id, GroupId(decider), group)
             }

@@ -10,7 +10,7 @@ use ringfort_commands::transactions::items::versioned_guards;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::TransactionId;
 
-use super::coordinator::{Coordinator, Participant, Protocol, Step, STAGE_BYTES_MAX};
+use super::coordinator::{Coordinator, Participant, Protection, Protocol, Step, STAGE_BYTES_MAX};
 use super::driver::Transactions;
 use super::request::TransactionRequest;
 use crate::capability::Capability;
@@ -36,6 +36,7 @@ pub(super) struct Cluster {
     pub has_untouched: bool,
     /// All nodes can report their sizes in full.
     pub has_sizes: bool,
+    pub protection: Protection,
 }
 
 impl Cluster {
@@ -44,8 +45,17 @@ impl Cluster {
             map: cx.reader.map.clone(),
             has_untouched: cx.has(Capability::UNTOUCHED_COPIES),
             has_sizes: cx.has(Capability::KEYSPACE_SIZES),
+            protection: protection(cx),
             may_stage: !crate::os::forces_two_phase_commit(),
         }
+    }
+}
+
+/// What a transaction needs to stay whole after a power cut.
+pub(super) fn protection(cx: &Context) -> Protection {
+    match cx.keeps_parts() {
+        true => Protection::Copies,
+        false => Protection::None,
     }
 }
 
@@ -99,6 +109,9 @@ pub(super) fn start(
     }
     (coordinator.sealed_at, coordinator.map_version) = (sealed_at, cluster.map.version());
     (coordinator.is_run, coordinator.follows_push) = (request.is_run, request.follows_push);
+    if !request.is_separable {
+        coordinator.protection = cluster.protection;
+    }
     // A run that is repeated one command at a time has to wait.
     coordinator.is_impatient = request.is_run && request.callers()[0].is_batchable;
     coordinator.releases_readers =
@@ -211,7 +224,8 @@ pub(super) fn two_phase(
         may_stage: false,
         ..cluster.clone()
     };
-    match request.is_blind_write() {
+    let protection = cluster.protection;
+    let mut coordinator = match request.is_blind_write() {
         true => of_blind_write(in_two_phases, id, request),
         false => {
             let (map, has_sizes) = (cluster.map.clone(), cluster.has_sizes);
@@ -229,7 +243,9 @@ pub(super) fn two_phase(
             }
             coordinator
         }
-    }
+    };
+    coordinator.protection = protection;
+    coordinator
 }
 
 /// The participants that fetch `keys`, ordered by group.

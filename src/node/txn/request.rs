@@ -110,6 +110,8 @@ pub struct TransactionRequest {
     pub(super) is_run: bool,
     /// See [`StageHead::follows_push`](ringfort_commands::steps::StageHead::follows_push).
     pub(super) follows_push: bool,
+    /// It is a run whose writes have one key each, so any of them may be lost without the others.
+    pub(super) is_separable: bool,
     /// If another node has delegated it: the replica that led its group when it arrived.
     pub(super) accepted_by: Option<ReplicaId>,
     /// It must not run on unlocked copies.
@@ -212,6 +214,7 @@ impl TransactionRequest {
             is_batchable: false,
             is_run: false,
             follows_push: false,
+            is_separable: false,
             accepted_by: None,
             // A blocked command mostly finds nothing, which locks can prove without a log entry.
             needs_locks: matches!(target.waiter, Waiter::Blocked(_)),
@@ -238,7 +241,7 @@ impl TransactionRequest {
         let new = if is_run { Self::plain } else { Self::owning };
         let line = CommandLine::of(packed.args);
         let mut batch = new(line, packed.database, first.target, first.retry_until);
-        batch.is_run = is_run;
+        (batch.is_run, batch.is_separable) = (is_run, members.iter().all(|it| it.is_separable));
         for member in &members {
             let is_new = |text: &&ScriptText| !batch.texts.iter().any(|it| it.sha == text.sha);
             let texts: Vec<_> = member.texts.iter().filter(is_new).cloned().collect();

@@ -132,6 +132,8 @@ fn start(
                 let mut request = TransactionRequest::of_run(run, claims, queue.at(0).deadline);
                 request.is_batchable = !matches!(queue.retry, Retry::OneByOne(_));
                 request.follows_push = follows_push(queue, count);
+                let mut commands = queue.iter().take(count);
+                request.is_separable = commands.all(|it| it.slot.is_some() || !it.command.is_write);
                 contention::submit(host, vec![request]);
             }
         }

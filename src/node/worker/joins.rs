@@ -79,7 +79,7 @@ impl Worker {
             .map(|it| &self.cx.groups[self.cx.place(it.0)])
             .filter(|it| it.standing.is_held && it.slots().is_empty());
         groups
-            .find(|it| !it.databases.has_txn_records() || planted!(RetiredAtOnce))
+            .find(|it| !it.has_records() || planted!(RetiredAtOnce))
             .map(|it| it.id)
     }
 

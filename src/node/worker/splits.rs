@@ -159,7 +159,9 @@ impl Worker {
             return;
         };
         let waits = waits_for_transactions(&splitting.entry);
-        if waits && group.has_long_command(splitting.ordered_at) {
+        // Its lost parts need their keys. A join need not wait, and must not: the repair asks its frozen source.
+        let awaits_repair = group.needs_repair() && !group.standing.is_misaligned;
+        if waits && (awaits_repair || group.has_long_command(splitting.ordered_at)) {
             return;
         }
         (group.standing.splitting.iter_mut()).for_each(|it| it.until = Some(until));
@@ -260,10 +262,8 @@ impl Worker {
         if !is_proposed {
             let is_over = is_void || now >= until && !has_scripts;
             group.standing.splitting.take_if(|_| is_over);
-            group
-                .locks
-                .iter_mut()
-                .for_each(|it| it.set_closed(!is_over));
+            let is_closed = !is_over || group.repair.is_some();
+            (group.locks.iter_mut()).for_each(|it| it.set_closed(is_closed));
             self.cx.flush_wanted |= is_over;
             return;
         }

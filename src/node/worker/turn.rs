@@ -100,6 +100,7 @@ impl Worker {
         deliver_settlements(self);
         anchors::answer_failed(&mut self.cx);
         self.search.end_turn(&mut self.cx);
+        blocking::log_syncs::answer_steps(self);
         if txn::end_turn(self) {
             self.cx.flush_wanted |= self.blocking.has_work(&self.cx);
         }

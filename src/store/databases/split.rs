@@ -78,7 +78,7 @@ impl Databases {
     /// Walks over key names become void. The caller sets the scope and the slots of both.
     ///
     /// The child gets copies of the limits, function code, wall offset, access rules, fence and key history.
-    /// Transaction records, sessions and watched keys stay here.
+    /// Transaction records, other groups' parts, sessions and watched keys stay here.
     ///
     /// # Panics
     /// Unless [`Databases::begin_sorting`] was called.
@@ -100,6 +100,7 @@ impl Databases {
         copy_keys(&self.codes, &mut child.codes);
         copy_keys(&self.wall, &mut child.wall);
         child.wall.remove(SLOTS, ANY_TIME);
+        (self.groups_with_parts().iter()).for_each(|it| child.drop_parts(it.0));
         child
     }
 }

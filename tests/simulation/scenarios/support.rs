@@ -201,19 +201,25 @@ impl TestCluster {
         cluster.start_node_with(3, flags);
         let topology = || with(|it| it.newest_topology()).expect("nodes run");
         let id = |at: usize| with(|it| it.nodes[at].id());
-        let is_settled = |place: &GroupPlacement| {
-            let mut desired = place.desired.voters.iter();
-            place.is_retired()
-                || place.replicas.len() == 3 && desired.all(|it| place.replica_on(*it).is_some())
-        };
         until("the fourth node has its shards", || {
-            topology().holds_data(id(3))
-                && topology().groups.iter().all(is_settled)
-                && cluster.view(0)["problems"] == json!([])
+            topology().holds_data(id(3)) && cluster.is_settled()
         });
         let is_learner = |&at: &usize| !topology().meta.desired.voters.contains(&id(at));
         let learner = (0..4).find(is_learner).expect("three of four vote");
         (cluster, learner)
+    }
+
+    /// Every group is on the nodes where it belongs, and there is no problem.
+    pub fn is_settled(&self) -> bool {
+        let is_settled = |place: &GroupPlacement| {
+            let mut desired = place.desired.voters.iter();
+            place.is_retired()
+                || place.replicas.len() == desired.len()
+                    && desired.all(|it| place.replica_on(*it).is_some())
+        };
+        let topology = with(|it| it.newest_topology());
+        topology.is_some_and(|it| it.groups.iter().all(is_settled))
+            && self.view(0)["problems"] == json!([])
     }
 
     pub fn start_in_zones(zones: [&str; 3], flags: MoreFlags) -> Self {

@@ -19,7 +19,7 @@ use ringfort_commands::internal::two_phase::stage_args;
 use ringfort_commands::steps::{resolve_args, Answer, Ending, Query, StageHead, StepError, STAGED};
 use ringfort_store::TransactionId;
 
-use super::{Coordinator, CoordinatorAction, Protocol, Stage, Step, QUERIES_MAX};
+use super::{Coordinator, CoordinatorAction, Protection, Protocol, Stage, Step, QUERIES_MAX};
 
 /// See [`Coordinator::releases_readers`].
 const STAGED_READERS_MAX: usize = 2;
@@ -101,17 +101,19 @@ impl Coordinator {
             Protocol::TwoPhase,
             "invariant 17: it commits in one way"
         );
-        let (id, all) = (self.id, &mut self.participants);
         // Readers that were released have nothing to vote on.
-        all.retain(|it| {
+        self.participants.retain(|it| {
             it.is_locked || !it.effects.is_empty() || self.protocol != Protocol::Parallel
         });
+        self.keep_shares();
+        let (id, all) = (self.id, &self.participants);
         let mut head = StageHead {
             fence: 0,
             ran_at: self.ran_at,
             is_locked: false,
             is_run: self.is_run,
             follows_push: self.follows_push,
+            awaits_sync: self.protection == Protection::Syncs,
             wants_replies: self.layout.is_some(),
             participants: all.iter().map(|it| it.group.0).collect(),
         };

@@ -47,7 +47,7 @@ impl Coordinator {
         if self.protocol == Protocol::TwoPhase {
             return self.commit(receipts);
         }
-        self.seal = StepKind::Seal.args(self.id, &[receipts.0]);
+        self.seal = self.protected(self.decider, StepKind::Seal.args(self.id, &[receipts.0]));
         self.send_to_decider(Stage::Sealing { tries: 0 }, self.seal.clone())
     }
 

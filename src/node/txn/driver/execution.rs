@@ -6,7 +6,7 @@ use ringfort_commands::tally;
 
 use super::{on_worked, RunningTransaction, FREE_KEY_COST_BYTES, UNREADABLE};
 use crate::capability::Capability;
-use crate::multikey::scratch::empty_databases;
+use crate::multikey::scratch;
 use crate::os::region::free;
 use crate::txn::coordinator::{CoordinatorAction, Protocol, Step};
 use crate::txn::offload::{is_heavy, Work, Worked};
@@ -47,7 +47,7 @@ pub(super) fn execute(
     let new = || {
         Box::new(Work::new(
             request,
-            empty_databases(cx, request.only_database),
+            scratch::load(cx, request.only_database, Vec::new(), cx.wall()),
             cx.reader.map.clone(),
         ))
     };

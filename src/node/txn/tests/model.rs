@@ -13,7 +13,9 @@ use crate::group::locks::{caller_of, Locks};
 use crate::group::values::{read, values};
 use crate::request::invocation::Invocation;
 use crate::request::target::{ReplyTo, Waiter};
-use crate::txn::coordinator::{Coordinator, CoordinatorAction, Participant, Protocol, Step};
+use crate::txn::coordinator::{
+    Coordinator, CoordinatorAction, Participant, Protection, Protocol, Step,
+};
 use ringfort_commands::internal::effects::Effect;
 use ringfort_commands::internal::two_phase::Effects;
 use ringfort_commands::testing::TestGroup;
@@ -314,7 +316,7 @@ impl Model {
             let (coordinator, steps) = match share {
                 TxnRecord::Committed { .. } if is_alive => continue,
                 TxnRecord::Committed { others } => {
-                    Coordinator::after_commit(id, GroupId(at as u32), &others)
+                    Coordinator::after_commit(id, GroupId(at as u32), &others, Protection::None)
                 }
                 TxnRecord::Prepared { decider, .. } => {
                     Coordinator::in_doubt(id, GroupId(decider), GroupId(at as u32))
