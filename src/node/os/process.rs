@@ -202,6 +202,10 @@ fn usage(who: libc::c_int) -> (f64, f64) {
 
 /// The kernel's name and release and the architecture, from `uname`.
 pub fn os() -> String {
+    #[cfg(feature = "testing")]
+    if let Some(()) = super::simulated::with(|_| ()) {
+        return "Linux 6.1-simulated x86_64".into();
+    }
     let uname = rustix::system::uname();
     [uname.sysname(), uname.release(), uname.machine()]
         .map(|part| part.to_string_lossy().into_owned())
@@ -210,6 +214,11 @@ pub fn os() -> String {
 
 /// The path of the running program; empty if unknown.
 pub fn executable() -> String {
+    // The length of INFO's reply changes the course of a seed.
+    #[cfg(feature = "testing")]
+    if let Some(()) = super::simulated::with(|_| ()) {
+        return "ringfort".into();
+    }
     std::env::current_exe()
         .map(|path| path.display().to_string())
         .unwrap_or_default()
