@@ -3,6 +3,7 @@
 pub mod effects;
 pub mod exclusive;
 pub mod parts;
+pub(crate) mod pops;
 pub mod put_back;
 pub mod recording;
 pub mod redo;

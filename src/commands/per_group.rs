@@ -68,37 +68,33 @@ impl PerGroupPlan {
                 OwnedArgs::new(["SREM".as_bytes(), source, args.at(3)]),
             )];
         }
-        let [leaves, comes] = match self {
-            PerGroupPlan::MovesMember => {
-                let member = args.at(3);
-                [
-                    ["SREM".as_bytes(), source, member],
-                    [b"SADD", destination, member],
-                ]
-                .map(OwnedArgs::new)
-            }
-            _ => {
-                let (from, to) = (end(args, 3, Side::Tail), end(args, 4, Side::Head));
-                let (pop, push) = (named(from, ["LPOP", "RPOP"]), named(to, ["LPUSH", "RPUSH"]));
-                let [mut pop, mut push] = [(pop, source), (push, destination)]
-                    .map(|(name, key)| OwnedArgs::new([name.as_bytes(), key]));
-                let mut count = 1;
-                if self == PerGroupPlan::MovesElements {
-                    count = source_len - self.source_len(args, after, now);
-                    pop.extend([count.to_string()]);
-                }
-                if let Ok(Some(list)) = after.peek_as::<List>(destination, now) {
-                    let moved = match to {
-                        Side::Head => list.iter_back_from(count - 1),
-                        Side::Tail => list.iter_from(list.len() - count),
-                    };
-                    push.extend(moved.map(|element| element.to_vec()));
-                }
-                [pop, push]
-            }
+        if self == PerGroupPlan::MovesMember {
+            let piece = |name: &[u8], key| (key, OwnedArgs::new([name, key, args.at(3)]));
+            return vec![piece(b"SREM", source), piece(b"SADD", destination)];
+        }
+        let (from, to) = (end(args, 3, Side::Tail), end(args, 4, Side::Head));
+        let count = match self {
+            PerGroupPlan::MovesElements => source_len - self.source_len(args, after, now),
+            _ => 1,
         };
-        vec![(source, leaves), (destination, comes)]
+        let mut push = OwnedArgs::new([named(to, ["LPUSH", "RPUSH"]).as_bytes(), destination]);
+        if let Ok(Some(list)) = after.peek_as::<List>(destination, now) {
+            let moved = match to {
+                Side::Head => list.iter_back_from(count - 1),
+                Side::Tail => list.iter_from(list.len() - count),
+            };
+            push.extend(moved.map(|element| element.to_vec()));
+        }
+        let removal = |element| (source, list_removal(source, from, element));
+        let mut pieces = Vec::from_iter(push.as_args().from(2).map(removal));
+        pieces.push((destination, push));
+        pieces
     }
+}
+
+/// Removes the occurrence of an element that is nearest to this end of a list.
+pub(crate) fn list_removal(key: &[u8], side: Side, element: &[u8]) -> OwnedArgs {
+    OwnedArgs::new([b"LREM", key, named(side, ["1", "-1"]).as_bytes(), element])
 }
 
 /// The command for the key that was popped from, if any.

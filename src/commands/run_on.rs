@@ -20,9 +20,7 @@ pub fn run_on(
     reply: &mut Reply,
 ) -> CommandResult {
     match command.is_write && recording::applies_to(command) {
-        true => recording::run_recorded(databases, command, call, |databases| {
-            dispatch(databases, command, call, reply)
-        }),
+        true => recording::run_recorded(databases, command, call, reply, dispatch),
         false => dispatch(databases, command, call, reply),
     }
 }

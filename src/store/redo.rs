@@ -45,7 +45,7 @@ impl Databases {
         self.raise_number(which.key(), to);
     }
 
-    fn raise_number(&mut self, key: &[u8], to: u64) {
+    pub(super) fn raise_number(&mut self, key: &[u8], to: u64) {
         if to > self.number(key) {
             (self.wall).set_int(key, to as i64, Deadline::None, ANY_TIME);
         }

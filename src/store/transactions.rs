@@ -229,8 +229,7 @@ impl Databases {
 
     /// Invalidates all stage steps that are still in flight.
     pub fn raise_fence(&mut self) {
-        let fence = self.fence().wrapping_add(1) as i64;
-        self.wall.set_int(FENCE, fence, Deadline::None, ANY_TIME);
+        self.raise_number(FENCE, self.fence() + 1);
     }
 
     /// Like [`Databases::put_txn_record`], without copying the bytes of a large record.

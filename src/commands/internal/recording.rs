@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 
 use crate::events::run_write;
 use crate::internal::effects::DatabaseWrite;
+use crate::internal::pops;
 use crate::transactions::items::after_versioned_guards;
 use crate::{for_each_key, registry, streams, Call, CommandError, CommandResult};
 use crate::{Find, Registered, Run, Spread};
@@ -223,10 +224,11 @@ pub(crate) fn run_recorded(
     databases: &mut Databases,
     command: &Registered,
     call: &Call,
-    run: impl FnOnce(&mut Databases) -> CommandResult,
+    reply: &mut Reply,
+    run: impl FnOnce(&mut Databases, &Registered, &Call, &mut Reply) -> CommandResult,
 ) -> CommandResult {
     if let Some(write) = DatabaseWrite::of(call.database, &call.args) {
-        return run_on_databases(write, || run(databases));
+        return run_on_databases(write, || run(databases, command, call, reply));
     }
     let version = VERSION.get().map_or(1, |last| last + 1);
     VERSION.set(Some(version));
@@ -250,8 +252,10 @@ pub(crate) fn run_recorded(
         plan.source_len(&call.args, databases.keyspace(call.database), call.now)
     });
     databases.use_version(version);
-    let result = run(databases);
+    let mark = reply.mark();
+    let result = run(databases, command, call, reply);
     databases.use_version(0);
+    let removals = pops::by_name(command.command, &call.args, reply.since(mark));
     // A key that was given an expiry time in the past has changed too.
     let has_version = |database, key: &[u8]| {
         databases
@@ -289,6 +293,10 @@ pub(crate) fn run_recorded(
             });
         };
         let (spec, database) = (command.command, call.database);
+        if let Some(removals) = removals.filter(|it| !it.is_empty()) {
+            let key = removals[0].as_args().at(1).to_vec();
+            return (removals.into_iter()).for_each(|it| push(database, &key, Some((it, true))));
+        }
         match (&touched[..], spec.per_group, spec.spread) {
             ([], ..) => {}
             ([only, ..], ..) if has_one_key && spec.more_keys.is_none() => {

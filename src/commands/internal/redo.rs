@@ -1,16 +1,19 @@
 //! The group's side of redoing transactions after a power cut (docs/design/power-cuts.md). These steps drop, fetch and apply the
 //! [parts](super::parts) that groups keep for each other.
 
+use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_store::{Databases, RedoNumber, Timestamp, TransactionId};
 
 use super::parts::{number_in, take_number, Part};
+use super::pops;
 use super::staged::{self, RUNS_SINCE};
 use super::two_phase::{put_words, PreparedStep, STEP};
 use crate::framework::spec::{Arity, Command, Run};
 use crate::steps::StepKind;
-use crate::transactions::items::Items;
-use crate::{Call, CommandError, CommandResult};
+use crate::transactions::items::{Item, Items};
+use crate::transactions::packed::Packing;
+use crate::{registry, Call, CommandError, CommandResult};
 
 pub static COMMANDS: &[Command] = &[
     Command {
@@ -92,6 +95,31 @@ impl Share {
         let mut share = Self::default();
         put_words(items.from(0), &mut share.items);
         share
+    }
+
+    /// Lets its [`pops`] name what they took, given the array of its commands' replies.
+    pub fn name_popped(&mut self, replies: &[u8]) {
+        let (step, mut replies) = (PreparedStep::new(&self.items), ReplyReader::new(replies));
+        let commands = Items::starting_at(step.words(), 0).filter_map(Item::command);
+        let has_pops = || (commands.clone()).any(|it| pops::remover(it.1.command).is_some());
+        if replies.array().is_none() || !has_pops() {
+            return;
+        }
+        let mut named = Packing::default();
+        for (database, command, args) in commands {
+            let reply = replies.value().unwrap_or_default();
+            let Some(removals) = pops::by_name(command.command, &args, reply) else {
+                named.call(database, command, &args);
+                continue;
+            };
+            for removal in removals.iter().map(OwnedArgs::as_args) {
+                let remover = registry().called(&removal, None).expect("it is declared");
+                named.call(database, remover, &removal);
+            }
+        }
+        let named = named.take(true).map(|it| it.args).unwrap_or_default();
+        self.items = Vec::new();
+        put_words(named.as_args().from(0).skip(1), &mut self.items);
     }
 }
 
@@ -185,8 +213,6 @@ fn redo(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRes
 
 #[cfg(test)]
 mod tests {
-    use ringfort_protocol::replies::ReplyReader;
-
     use super::*;
     use crate::internal::staged::tests::stage;
     use crate::steps::{resolve_args, Ending, Query, ABORTED, COMMITTED, STAGED};
@@ -230,6 +256,27 @@ mod tests {
             assert_eq!([loser.run("GET m"), loser.run("TTL m")], ["$1 1", ":70"]);
         }
         assert_eq!(loser.databases.redo_number(RedoNumber::WholeIn), 1);
+    }
+
+    #[test]
+    fn a_redone_pop_takes_only_what_it_first_took() {
+        let items = OwnedArgs::new("0 2 LPOP q 0 2 INCR n 0 2 RPOP q 0 2 SPOP s".split(' '));
+        let mut share = Share::of(&items.as_args());
+        share.name_popped(b"*4\r\n$4\r\nlost\r\n:1\r\n$1\r\nb\r\n$-1\r\n");
+        let (id, at, mut parts) = (ID, Timestamp(0), Vec::new());
+        Part {
+            id,
+            serial: 1,
+            at,
+            items: &share.items,
+        }
+        .put(&mut parts);
+        let mut loser = TestGroup::new();
+        loser.run("RPUSH q a b c");
+        loser.run("SADD s m");
+        loser.raw(&redo_args(1, &parts).as_args());
+        let state = ["LRANGE q 0 -1", "GET n", "SCARD s"].map(|it| loser.run(it));
+        assert_eq!(state, ["*2 $1 a $1 c", "$1 1", ":1"]);
     }
 
     #[test]

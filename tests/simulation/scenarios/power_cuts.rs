@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort::node::os::simulated::PLANTED_BUG;
 
 use super::support::{
-    ask, simulated, sleep, until, whole, with, with_separate_groups, MoreFlags, TestCluster,
-    TestConnection,
+    ask, next_reply, simulated, sleep, until, whole, with, with_separate_groups, MoreFlags,
+    TestCluster, TestConnection,
 };
 use crate::plan::{MILLISECOND, SECOND};
 
@@ -121,6 +121,64 @@ fn find_torn(
             && counts.chunks(2).all(|it| it[0] == it[1]);
         (!is_whole).then(|| format!("round {round}: {accounts:?} {same:?} {counts:?} {large:?}"))
     })
+}
+
+/// Moves fresh elements from the heads of lists to other groups, and cuts the power. Returns the first list that has lost its old
+/// element, which was synced and never taken.
+fn find_robbed_list() -> Option<String> {
+    let flags = &[FLAGS[0], ("--replicas", "1")];
+    let (cluster, lists) = (TestCluster::start_with(flags), names("list"));
+    let move_it = "redis.call('RPUSH', KEYS[2], redis.call('LPOP', KEYS[1]))";
+    (0..6).find_map(|round| {
+        until("the cluster has settled", || cluster.is_settled());
+        let mut client = cluster.connect((round + 1) % 3);
+        for list in &lists {
+            ask(&mut client, &["DEL", list]);
+            assert_eq!(ask(&mut client, &["RPUSH", list, "old"]), ":1");
+        }
+        sleep(3 * SECOND);
+        for (at, list) in lists.iter().enumerate() {
+            let done = format!("done:{at}");
+            ask(&mut client, &["LPUSH", list, "new"]);
+            match (at + round / 3) % 3 {
+                0 => send(&mut client, &["LMOVE", list, &done, "LEFT", "LEFT"]),
+                1 => send(&mut client, &["EVAL", move_it, "2", list, &done]),
+                _ => ([
+                    "MULTI",
+                    &format!("LPOP {list}"),
+                    &format!("RPUSH {done} 1"),
+                    "EXEC",
+                ]
+                .iter())
+                .for_each(|it| send(&mut client, &Vec::from_iter(it.split(' ')))),
+            }
+            send(&mut client, &["PING", "end"]);
+            while next_reply(&mut client) != "end" {}
+        }
+        with(|it| it.nodes[round % 3].crash(true, &mut it.context));
+        cluster.start_node_with(round % 3, flags);
+        lists.iter().find_map(|list| {
+            let mut last = String::new();
+            until("the list is served", || {
+                last = ask(&mut client, &["LINDEX", list, "-1"]);
+                !last.starts_with('-')
+            });
+            (last != "old").then(|| format!("round {round}: {list} ends with {last}"))
+        })
+    })
+}
+
+#[test]
+fn a_redone_pop_takes_no_other_element() {
+    with_separate_groups(|| assert_eq!(find_robbed_list(), None));
+}
+
+#[test]
+fn a_pop_that_is_redone_as_it_was_sent_is_found() {
+    with_separate_groups(|| {
+        PLANTED_BUG.get_or_init(|| "PopRedoneAsSent");
+        assert!(find_robbed_list().is_some());
+    });
 }
 
 fn all_or_all_but_one(round: u64) -> Vec<usize> {

@@ -160,6 +160,9 @@ impl Coordinator {
             Answer::Data | Answer::Committed => {
                 participant.is_prepared = !is_sole;
                 participant.replies = reply.bytes.to_vec();
+                if self.protection == Protection::Copies && !planted!(PopRedoneAsSent) {
+                    participant.share.name_popped(reply.bytes);
+                }
             }
             Answer::Error(error) => {
                 // The step was not logged, but may have locked the keys.
