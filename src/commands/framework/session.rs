@@ -87,6 +87,8 @@ pub struct Session {
     /// Set together with `waits_for_reply` by a command that did not run. It is retried once all earlier commands are
     /// answered.
     pub runs_again: bool,
+    /// Its next PING or UNSUBSCRIBE has already waited for the messages on their way (`node/notify/catch_up.rs`).
+    pub has_caught_up: bool,
     /// Its next commands may have to wait for earlier ones (`node/txn/pipeline.rs`).
     pub is_ordered: bool,
     /// Subscription counts. The node keeps the names.
@@ -258,6 +260,7 @@ impl Session {
             watched: None,
             steps: None,
             waits_for_reply: false,
+            has_caught_up: false,
             runs_again: false,
             is_ordered: false,
             subscribed: Subscribed::default(),

@@ -138,6 +138,7 @@ impl Session {
             watched: _,
             steps: _,
             waits_for_reply: _,
+            has_caught_up: _,
             runs_again: _,
             replconf: _,
             wrote: _,

@@ -68,6 +68,7 @@ impl NodeHost {
     pub fn new(shared: Arc<Shared>, worker: u16) -> Self {
         Self {
             notifier: Notifier {
+                catch_ups: Default::default(),
                 marks: Default::default(),
                 interests: shared.interests.clone(),
                 trackers: shared.trackers.clone(),

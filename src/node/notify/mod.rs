@@ -3,6 +3,7 @@
 //! [`PubSub`] and [`Caches`] decide who gets which message, and queue actions. This file executes
 //! those actions, and passes them the notifications from other nodes.
 
+pub mod catch_up;
 pub(crate) mod event_setting;
 pub(crate) mod events;
 pub(crate) mod gaps;
@@ -48,6 +49,7 @@ pub struct Notifier {
     pub pubsub: PubSub,
     pub caches: Caches,
     pub gaps: Gaps,
+    pub(crate) catch_ups: catch_up::CatchUps,
     pub(crate) marks: worker_marks::WorkerMarks,
     /// Set while the node lacks its metadata lease.
     pub(crate) held: Option<held::HeldMessages>,
@@ -550,6 +552,7 @@ pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes:
             Some(NotifyRecord::Barrier(id)) => {
                 worker_marks::after_workers(worker, move |it| acknowledge(it, node, id))
             }
+            Some(NotifyRecord::CatchUp(id)) => catch_up::on_request(worker, node, id),
             Some(NotifyRecord::BarrierAck(id)) => {
                 let quiet_us = 0;
                 pubsub.on_barrier_ack(Ack { id, node, quiet_us }, links.cx.monotonic());

@@ -36,7 +36,7 @@ use super::wire::NotifyRecord;
 use crate::forward::wire::{id_of_worker, worker_of_id};
 use crate::peer::PeerWorker;
 use crate::reply::io::Published;
-use crate::request::target::ConnKey;
+use crate::request::target::{ConnKey, ReplyTo};
 pub(super) use confirmations::Ack;
 use confirmations::{Confirmation, Confirmations};
 use interests::{Interests, Scope, SubscribedWorker};
@@ -323,6 +323,18 @@ impl PubSub {
     ) {
         let (id, until) = (self.send_barrier(&nodes), now.plus_us(BARRIER_TIMEOUT_US));
         self.confirmations.wait(id, nodes, until, reply, subscriber);
+    }
+
+    /// Completes `target` after an ack for each element of `nodes`. Returns the ID that the caller has to send them.
+    pub(super) fn await_acks(
+        &mut self,
+        nodes: Vec<NodeId>,
+        target: ReplyTo,
+        now: Monotonic,
+    ) -> u64 {
+        let (id, until) = (self.send_barrier(&[]), now.plus_us(BARRIER_TIMEOUT_US));
+        (self.confirmations).wait(id, nodes, until, (target, Vec::new()), None);
+        id
     }
 
     /// If no reply waits for the barrier, its ack results in [`PubsubAction::InvalidateAll`].

@@ -7,6 +7,7 @@
 //! message      3 u8 | topic u8 | length u32 | channel | length u32 | message
 //! barrier      4 u8 | id u64               acknowledge once everything before is processed
 //! barrier ack  5 u8 | id u64
+//! catch up    17 u8 | id u64               every worker acknowledges, after the messages of the commits that it has begun
 //! tracks       6 u8 | tracks u8            whether this worker has tracking clients
 //! changed      7 u8 | by u64 | length u32 | key      by: the receiver's request ID, or 0
 //! all changed  8 u8                        any key may have changed
@@ -32,6 +33,7 @@ const AT_REPLICA_PORT: u8 = 16;
 const MESSAGE: u8 = 3;
 const BARRIER: u8 = 4;
 const BARRIER_ACK: u8 = 5;
+const CATCH_UP: u8 = 17;
 const TRACKS: u8 = 6;
 const CHANGED: u8 = 7;
 const ALL_CHANGED: u8 = GapMarker::AllChanged as u8;
@@ -53,6 +55,7 @@ pub enum NotifyRecord<'a> {
     Message(Topic, &'a [u8], &'a [u8]),
     Barrier(u64),
     BarrierAck(u64),
+    CatchUp(u64),
     TimedAck {
         id: u64,
         quiet_us: u64,
@@ -121,6 +124,7 @@ impl Notification for NotifyRecord<'_> {
             }
             Self::Barrier(id) => put_number(BARRIER, id),
             Self::BarrierAck(id) => put_number(BARRIER_ACK, id),
+            Self::CatchUp(id) => put_number(CATCH_UP, id),
             Self::TimedAck { id, quiet_us } => {
                 put_number(TIMED_ACK, id);
                 out.extend(quiet_us.to_le_bytes());
@@ -174,6 +178,7 @@ pub fn take<'a>(bytes: &mut &'a [u8]) -> Option<NotifyRecord<'a>> {
         }
         BARRIER => NotifyRecord::Barrier(u64::from_le_bytes(take_array(bytes)?)),
         BARRIER_ACK => NotifyRecord::BarrierAck(u64::from_le_bytes(take_array(bytes)?)),
+        CATCH_UP => NotifyRecord::CatchUp(u64::from_le_bytes(take_array(bytes)?)),
         TIMED_ACK => NotifyRecord::TimedAck {
             id: u64::from_le_bytes(take_array(bytes)?),
             quiet_us: u64::from_le_bytes(take_array(bytes)?),
@@ -212,7 +217,8 @@ fn take_topic(bytes: &mut &[u8]) -> Option<Topic> {
 mod tests {
     use super::*;
 
-    const ITEMS: [NotifyRecord; 12] = [
+    const ITEMS: [NotifyRecord; 13] = [
+        NotifyRecord::CatchUp(4),
         NotifyRecord::Read {
             client: 5,
             since: 3,

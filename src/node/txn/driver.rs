@@ -36,6 +36,7 @@ use crate::context::Context;
 use crate::forward::misrouted::{is_stranded_script, MISROUTED, SPLIT_APART};
 use crate::multikey::gathered::{named_keys, AssumedRun, GatheredOutcome, Notifications};
 use crate::multikey::scan::pages::ListedPages;
+use crate::notify::catch_up::{owe, Debt};
 use crate::notify::script_messages;
 use crate::os::pool::ThreadPool;
 use crate::os::reached;
@@ -168,6 +169,7 @@ pub(super) struct RunningTransaction {
     outputs: BTreeMap<GroupId, Vec<Gathered>>,
     /// The events and messages to publish after the commit.
     pub notifications: Notifications,
+    debt: Option<Debt>,
     pub paused: Option<Paused>,
 }
 
@@ -240,6 +242,7 @@ pub(super) fn run(
         has_predicted: false,
         outputs: BTreeMap::new(),
         notifications: Notifications::default(),
+        debt: None,
         paused: None,
     };
     transactions.running.insert(number, running);
@@ -277,6 +280,7 @@ pub(crate) fn on_worked(host: &mut impl TxnHost, number: u32, worked: Worked) {
 /// Sends steps and performs the coordinator's actions, until it waits for replies or is over.
 pub(super) fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>) {
     loop {
+        note_debt(host, number);
         send_steps(host, number, std::mem::take(&mut steps));
         let transactions = host.transactions();
         let all = &mut transactions.running;
@@ -321,6 +325,7 @@ pub(super) fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>
             }
             Some(CoordinatorAction::Committed(reply)) => {
                 let notifications = std::mem::take(&mut running.notifications);
+                running.debt = None;
                 if let Some(request) = running.request.take() {
                     if running.coordinator.participants.len() > 1 {
                         let count = request.callers().len() as u64;
@@ -351,6 +356,14 @@ pub(super) fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>
             None if running.coordinator.is_over() => return drop(all.remove(&number)),
             None => return,
         }
+    }
+}
+
+fn note_debt(host: &mut impl TxnHost, number: u32) {
+    let running = host.transactions().running.get(&number);
+    if running.is_some_and(|it| it.debt.is_none() && !it.notifications.is_empty()) {
+        let debt = Some(owe(host));
+        (host.transactions().running.entry(number)).and_modify(|it| it.debt = debt);
     }
 }
 

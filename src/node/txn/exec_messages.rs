@@ -32,6 +32,12 @@ pub(super) fn subscription_of(command: &Registered) -> Option<(Topic, i64)> {
     })
 }
 
+pub fn is_publish(args: &Args) -> bool {
+    [&b"PUBLISH"[..], b"SPUBLISH"]
+        .iter()
+        .any(|it| args.at(0).eq_ignore_ascii_case(it))
+}
+
 /// Whether the commit of a transaction has to pause for its PUBLISH and subscribe commands.
 pub(super) fn needs_pause(cx: &Context, queue: &Queue, has_guards: bool) -> bool {
     let has = |is_it: fn(&Registered) -> bool| queue.commands().any(|it| is_it(it.0));

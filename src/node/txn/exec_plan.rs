@@ -20,7 +20,7 @@ use ringfort_commands::{
 };
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 
-use super::exec_messages::{needs_pause, subscription_of, Subscriptions};
+use super::exec_messages::{is_publish, needs_pause, subscription_of, Subscriptions};
 use super::multi::{is_script, ExecHost};
 use crate::capability::Capability;
 use crate::clients::OpenConn;
@@ -243,7 +243,7 @@ impl<'a> Planner<'a> {
                 let has_indexes = host.drops_indexes(session, conn, &aside());
                 self.add_flush(name, aside(), has_indexes);
             }
-        } else if is_publish(command) || subscription_of(command).is_some() {
+        } else if is_publish(&args) || subscription_of(command).is_some() {
             return self.add_messages(host, session, command, aside());
         } else {
             self.code.follow(host, name, &args);
@@ -515,10 +515,6 @@ fn uses_keys(command: &Registered) -> bool {
 fn is_alone(queue: &Queue, contents: &Contents) -> bool {
     let mut on_keys = queue.commands().filter(|it| uses_keys(it.0));
     !contents.has_guards && on_keys.nth(1).is_none()
-}
-
-fn is_publish(command: &Registered) -> bool {
-    matches!(command.full_name.as_str(), "publish" | "spublish")
 }
 
 /// Whether searches are part of the commit, which then locks all groups. One that is alone needs no locks.

@@ -102,6 +102,7 @@ impl Worker {
         let is_silent = |node| self.shared.impairments.is_silent(node);
         self.host.notifier.pubsub.on_cycle(now, is_silent);
         notify::worker_marks::release(self);
+        self.cx.flush_wanted |= !self.host.notifier.catch_ups.is_empty();
         notify::report_gaps(self);
         notify::run_actions(self);
         crate::blocking::on_cycle(self, now);

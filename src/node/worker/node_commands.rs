@@ -76,6 +76,9 @@ impl Worker {
                 return session.run_later(call.wanted);
             }
         }
+        if notify::catch_up::delays(self, session, call) {
+            return session.run_later(call.wanted);
+        }
         if command.full_name == "info" {
             session.pending = Some(Pending::Info(OwnedArgs::copy_of(&args)));
             session.wants_pending = call.wanted;

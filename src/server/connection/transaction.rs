@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::task::Poll;
 
 use ringfort_control_plane::script_copies::fetch;
+use ringfort_node::notify::catch_up;
 use ringfort_node::notify::monitor::report_transaction;
 use ringfort_node::scripting::{scripts, sharing::parse_sha};
 use ringfort_node::txn::exec_messages;
@@ -106,6 +107,9 @@ impl Connection {
         }
         self.run_asides(&steps.before, &mut asides, &mut mode).await;
         let (mut reply, mut messages) = (Vec::new(), Vec::new());
+        let is_publish = |it: &Aside| exec_messages::is_publish(&it.args.as_args());
+        let debt = (steps.paused_for.iter().any(is_mark) || steps.after.iter().any(is_publish))
+            .then(|| catch_up::owe(&mut *self.local.worker.lock()));
         if !self.has_unknown_outcome() {
             reply = match steps.paused_for.is_empty() {
                 true => self.commit(&steps).await,
@@ -136,6 +140,9 @@ impl Connection {
             self.run_asides(rest, &mut asides, &mut mode).await;
             self.session.database = steps.database;
             multi::end_steps(&mut *self.local.worker.lock(), &mut self.session, &steps);
+        }
+        if debt.map(drop).is_some() {
+            self.local.want_turn();
         }
         self.release_subscriptions(&steps);
         self.handle.is_blocked.set(was_blocked);

@@ -170,3 +170,48 @@ fn a_script_that_is_answered_before_its_message_arrives_is_found() {
         assert!(is_a_script_overtaken());
     });
 }
+
+/// Commits that publish and set a flag, each seen by a reader. Returns whether the subscriber has ever ended before the message came.
+fn is_a_message_left_behind() -> bool {
+    let cluster = TestCluster::start();
+    let events = ["CONFIG", "SET", "notify-keyspace-events", "E$"];
+    assert_eq!(cluster.ask(0, &events), "+OK");
+    let say = "redis.call([[PUBLISH]],[[news]],1)redis.call([[RPUSH]],KEYS[#KEYS],1)";
+    let mut clients = [0, 1, 2].map(|at| cluster.connect(at));
+    (0..540).any(|round| {
+        let flag = format!("flag:{round}");
+        let (commands, channel) = match round % 5 {
+            0 => (
+                format!("MULTI; PUBLISH news 1; RPUSH {flag} 1; EXEC"),
+                "news",
+            ),
+            1 => (
+                format!("MULTI; EVAL {say} 1 {flag}; PUBLISH other 1; EXEC"),
+                "news",
+            ),
+            2 => (format!("EVAL {say} 1 {flag}"), "news"),
+            3 => (format!("EVAL {say} 2 a {flag}"), "news"),
+            _ => (format!("SET {flag} 1"), "__keyevent@0__:set"),
+        };
+        let [mut subscriber, mut reader] = [3, 9].map(|it| cluster.connect(round / it % 3));
+        whole(&mut subscriber, &["SUBSCRIBE", channel]);
+        send(&mut clients[round % 3], &format!("{commands}; PING end"));
+        while ask(&mut reader, &["EXISTS", &flag]) != ":1" {}
+        let first = whole(&mut subscriber, &[["PING", "UNSUBSCRIBE"][round / 270]]);
+        while next_reply(&mut clients[round % 3]) != "end" {}
+        !first.starts_with("*3 message")
+    })
+}
+
+#[test]
+fn a_subscriber_that_has_seen_a_commit_gets_its_messages_before_it_ends() {
+    both_ways(|| assert!(!is_a_message_left_behind()));
+}
+
+#[test]
+fn a_ping_that_passes_the_messages_of_a_commit_is_found() {
+    with_separate_groups(|| {
+        PLANTED_BUG.get_or_init(|| "PingPassesMessages");
+        assert!(is_a_message_left_behind());
+    });
+}

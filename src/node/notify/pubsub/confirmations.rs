@@ -23,7 +23,7 @@ struct Pending {
     reply: Confirmation,
     /// The id of the client, if it has subscribed.
     subscriber: Option<u64>,
-    /// The nodes that have not acknowledged.
+    /// The nodes that have not acknowledged, once for each missing ack.
     nodes: Vec<NodeId>,
     until: Monotonic,
 }
@@ -62,7 +62,7 @@ impl Confirmations {
     /// Records an ack. Returns the reply if it was the last one.
     pub fn ack(&mut self, id: u64, node: NodeId) -> Option<Confirmation> {
         let nodes = &mut self.pending.get_mut(&id)?.nodes;
-        nodes.retain(|waiting| *waiting != node);
+        nodes.remove(nodes.iter().position(|it| *it == node)?);
         let pending = nodes.is_empty().then(|| self.pending.remove(&id))?;
         pending.map(|pending| pending.reply)
     }
@@ -84,8 +84,13 @@ impl Confirmations {
     /// Acts as if a node had acknowledged every barrier.
     pub fn ack_all(&mut self, node: NodeId) -> Vec<Confirmation> {
         self.take_late(node);
-        let ids: Vec<u64> = self.pending.keys().copied().collect();
-        ids.iter().filter_map(|&id| self.ack(id, node)).collect()
+        let mut replies = Vec::new();
+        self.pending.retain(|_, it| {
+            it.nodes.retain(|waiting| *waiting != node);
+            replies.extend(it.nodes.is_empty().then(|| it.reply.clone()));
+            !it.nodes.is_empty()
+        });
+        replies
     }
 
     /// The replies that have timed out, or wait only for silent nodes.
