@@ -23,6 +23,7 @@ mod large_values;
 mod leader_placement;
 mod long_commands;
 mod metadata_leases;
+mod one_instant;
 mod one_server;
 mod one_shard;
 mod power_cuts;

@@ -8,7 +8,7 @@ use std::ops::Range;
 use ringfort_cluster::{GroupId, Monotonic, NodeId, Slot};
 use ringfort_commands::Spread;
 use ringfort_protocol::{Args, Span};
-use ringfort_store::{hash_key, BegunLookup};
+use ringfort_store::{hash_key, with_shared_lookups, BegunLookup, LookupCounts};
 
 use super::batches::Asker;
 use super::serve::{may_read, ELEMENTS_MAX, RESPONSE_BYTES_MAX};
@@ -62,6 +62,8 @@ struct KeyRead {
     source: Source,
     reply: Range<u32>,
     nanos: u32,
+    /// They count only if the reply is used.
+    lookups: LookupCounts,
 }
 
 #[derive(Clone, Copy)]
@@ -85,9 +87,14 @@ pub(crate) fn start(
         Ok(keys) => keys,
         Err(attempt) => return attempt,
     };
-    if !waive_ages(&mut keys) && !host.cx().has(Capability::ORDERED_RUNS) {
-        return Attempt::Impossible;
-    }
+    let unaged = match (
+        waive_ages(&mut keys),
+        host.cx().has(Capability::ORDERED_RUNS),
+    ) {
+        (_, true) => Kind::Uncounted,
+        (true, false) => Kind::Command,
+        (false, false) => return Attempt::Impossible,
+    };
     let (this, cx) = host.batched_reads();
     queue.running = keys.last().map_or(0, |it| it.command as usize + 1);
     let mut reading = Reading {
@@ -107,7 +114,7 @@ pub(crate) fn start(
         };
         let (call, mut spans) = (queue.call(key.command as usize), Default::default());
         let head = ReadHead {
-            kind: if needs_age { Kind::Aged } else { Kind::Command },
+            kind: if needs_age { Kind::Aged } else { unaged },
             proto: call.caller.proto,
             database: call.database,
         };
@@ -161,6 +168,7 @@ fn locate(
                 source: Source::Local(BegunLookup { hash, place: None }),
                 reply: 0..0,
                 nanos: 0,
+                lookups: LookupCounts::default(),
             };
             if !cx.groups[place].standing.is_held {
                 let mut spans = Default::default();
@@ -255,7 +263,11 @@ impl Reading {
                 group.databases.keyspace(database),
                 call.args.at(key.at as usize),
             );
-            if start > RESPONSE_BYTES_MAX || !keyspace.expect_read(name, begun, run) {
+            let is_read;
+            (is_read, key.lookups) = with_shared_lookups(|| {
+                start <= RESPONSE_BYTES_MAX && keyspace.expect_read(name, begun, run)
+            });
+            if !is_read {
                 self.refused_from = position;
                 return;
             }
@@ -281,12 +293,13 @@ impl Reading {
         let is_old = |it: &&Answer| u64::from(it.age_us()) * 9 / 10 > now.since_us(self.began) + 1;
         match answer
             .filter(|it| !needs_age || is_old(it))
-            .and_then(|it| Some((it.reply?, it.nanos())))
+            .and_then(|it| Some((it.reply?, it)))
         {
-            Some((reply, nanos)) => {
+            Some((reply, answer)) => {
                 let start = self.bytes.len() as u32;
                 self.bytes.extend_from_slice(reply);
-                (key.reply, key.nanos) = (start..self.bytes.len() as u32, nanos);
+                (key.reply, key.nanos) = (start..self.bytes.len() as u32, answer.nanos());
+                key.lookups = answer.lookups();
             }
             None => self.refused_from = self.refused_from.min(position),
         }
@@ -335,6 +348,14 @@ impl Reading {
                 cx.io.fill(self.conn, it.seq(), reply);
             }
         }
+        let used = self
+            .keys
+            .iter()
+            .take_while(|it| (it.command as usize) < count);
+        let lookups = used.fold((0, 0), |sum, it| {
+            (sum.0 + it.lookups.hits, sum.1 + it.lookups.misses)
+        });
+        cx.io.stats.count_lookups(queue.at(0).database, lookups);
         cx.io.stats.count_path(Path::BatchedRead, count);
         queue.remove(count);
         if refused.is_some() {

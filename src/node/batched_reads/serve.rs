@@ -5,7 +5,7 @@ use std::ops::Range;
 use ringfort_cluster::NodeId;
 use ringfort_commands::{registry, Registered, Spread};
 use ringfort_protocol::Args;
-use ringfort_store::{hash_key, BegunLookup};
+use ringfort_store::{hash_key, with_shared_lookups, BegunLookup, LookupCounts};
 
 use super::wire::{self, Kind, ReadHead};
 use super::{BatchHost, BACKLOG_BYTES_MAX, READS_MAX};
@@ -68,10 +68,18 @@ pub(super) fn answer(host: &mut impl BatchHost, from: NodeId, frame: &[u8]) -> O
             let Some(read) = reads[number].as_ref().filter(|_| has_budget) else {
                 return (0, false);
             };
-            let age_us = read.run(host, Args::new(frame, &spans[read.args.clone()]), out);
+            let mut run = || read.run(host, Args::new(frame, &spans[read.args.clone()]), out);
+            let (age_us, lookups) = match read.head.kind {
+                Kind::Command => (run(), LookupCounts::default()),
+                _ => with_shared_lookups(run),
+            };
             let before =
                 std::mem::replace(&mut spent_ns, host.cx().io.nanos().saturating_sub(began_ns));
-            let number = wire::number_of(spent_ns.saturating_sub(before), age_us.unwrap_or(0));
+            let number = wire::number_of(
+                spent_ns.saturating_sub(before),
+                age_us.unwrap_or(0),
+                lookups,
+            );
             (number, age_us.is_some())
         });
     }

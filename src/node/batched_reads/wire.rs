@@ -8,12 +8,14 @@
 //! ```
 //!
 //! Numbers are little-endian. Only a [`Kind::Indexed`] has an index. A refusal has the largest length, and no reply. The lower half of the
-//! number is the duration of the read in nanoseconds. For a [`Kind::Aged`], the upper half is the age of its key in microseconds.
+//! number is the duration of the read in nanoseconds. For a [`Kind::Aged`], the upper half is the age of its key in microseconds. If the
+//! asker counts the lookup, bit 31 says that it was a hit, and bit 30 that it was a miss.
 
 use std::ops::Range;
 
 use ringfort_cluster::MapVersion;
 use ringfort_protocol::{Args, Proto, Span};
+use ringfort_store::LookupCounts;
 
 use crate::forward::codec::take_array;
 
@@ -23,6 +25,7 @@ pub const REQUEST_HEAD_BYTES: usize = 13;
 /// The size of one read's arguments.
 pub const ARGS_BYTES_MAX: usize = 4 << 10;
 const ANSWER_HEAD_BYTES: usize = 12;
+const NANOS_MAX: u32 = (1 << 30) - 1;
 const REFUSED: u32 = u32::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +36,9 @@ pub enum Kind {
     Command,
     /// Asks only whether the read would be answered.
     Probe,
-    /// Also asks for how long the key has had its value.
+    /// A command whose hit or miss the asker counts, if it uses the reply.
+    Uncounted,
+    /// The same, and asks for how long the key has had its value.
     Aged,
 }
 
@@ -53,7 +58,12 @@ pub struct Answer<'a> {
 
 impl Answer<'_> {
     pub fn nanos(&self) -> u32 {
-        self.number as u32
+        self.number as u32 & NANOS_MAX
+    }
+
+    pub fn lookups(&self) -> LookupCounts {
+        let (hits, misses) = (self.number >> 31 & 1, self.number >> 30 & 1);
+        LookupCounts { hits, misses }
     }
 
     pub fn age_us(&self) -> u32 {
@@ -62,8 +72,9 @@ impl Answer<'_> {
 }
 
 #[inline]
-pub fn number_of(nanos: u64, age_us: u64) -> u64 {
-    u64::from(saturated(age_us)) << 32 | u64::from(saturated(nanos))
+pub fn number_of(nanos: u64, age_us: u64, lookups: LookupCounts) -> u64 {
+    let found = lookups.hits.min(1) << 31 | lookups.misses.min(1) << 30;
+    u64::from(saturated(age_us)) << 32 | found | nanos.min(NANOS_MAX.into())
 }
 
 #[inline]
@@ -97,6 +108,7 @@ pub fn put_read(out: &mut Vec<u8>, head: ReadHead, args: &Args) {
         Kind::Probe => 2,
         Kind::Indexed => unreachable!("it is only received"),
         Kind::Aged => 4,
+        Kind::Uncounted => 5,
     };
     let [low, high] = head.database.to_le_bytes();
     out.extend_from_slice(&[
@@ -128,6 +140,7 @@ pub fn take_read(
             2 => Kind::Probe,
             3 => take_array::<8>(bytes).map(|_| Kind::Indexed)?,
             4 => Kind::Aged,
+            5 => Kind::Uncounted,
             _ => return None,
         },
         proto: *[Proto::Resp2, Proto::Resp3].get(usize::from(proto))?,
@@ -187,7 +200,13 @@ mod tests {
 
     #[test]
     fn a_request_round_trips_and_a_truncated_one_is_rejected() {
-        for kind in [Kind::Withdrawn, Kind::Command, Kind::Probe, Kind::Aged] {
+        for kind in [
+            Kind::Withdrawn,
+            Kind::Command,
+            Kind::Probe,
+            Kind::Aged,
+            Kind::Uncounted,
+        ] {
             let head = ReadHead {
                 kind,
                 proto: Proto::Resp3,

@@ -186,6 +186,8 @@ impl GroupReplica {
 /// The content of `RF.AFTER index command ...`.
 pub struct CheckedRead<'a> {
     index: Index,
+    /// The group has counted this read before. Its index is then sent as -1 - index.
+    pub is_repeated: bool,
     pub line: CommandLine<Args<'a>>,
 }
 
@@ -202,8 +204,10 @@ impl<'a> CheckedRead<'a> {
                 && spec.name != AFTER
                 && can_run(spec, &it.args, usize::MAX)
         };
+        let index = canonical_int(args.at(1))?;
         Some(Self {
-            index: Index(canonical_int(args.at(1))? as u64),
+            index: Index(index.max(!index) as u64),
+            is_repeated: index < 0,
             line: CommandLine::resolve(args.tail().tail()).filter(is_read)?,
         })
     }

@@ -3,9 +3,9 @@
 use ringfort_cluster::{Stamp, SLOTS};
 
 use crate::reply::deferred::ELEMENTS_AT_ONCE;
-use ringfort_commands::{Call, CommandError, CommandResult, Registered, Run};
+use ringfort_commands::{tally, Call, CommandError, CommandResult, Registered, Run};
 use ringfort_protocol::{Args, Proto, Reply};
-use ringfort_store::{with_counted_lookups, BegunLookup, Rng, Timestamp};
+use ringfort_store::{with_counted_lookups, with_uncounted_lookups, BegunLookup, Rng, Timestamp};
 
 use super::changes::CheckedRead;
 use super::{GroupReplica, InFlight, PendingCommand, ReplySink};
@@ -60,11 +60,18 @@ impl GroupReplica {
             let within = PendingCommand::read(pending.target, read.line.command, database);
             return match self.refusal_of(&read, database, now) {
                 Some(refusal) => replies.answer(pending, refusal.as_bytes()),
+                None if self.begin_key_walk(&within, &read.line.args, (clock, true), replies) => {}
+                None if read.is_repeated => {
+                    let _uncounted = tally::uncounted();
+                    with_uncounted_lookups(|| {
+                        self.run_read(&within, &read.line.args, stamp, at, replies)
+                    })
+                }
                 None => self.run_read(&within, &read.line.args, stamp, at, replies),
             };
         }
         let names_keys = pending.command.first_key.is_some();
-        if !names_keys && self.begin_key_walk(pending, args, clock, replies) {
+        if !names_keys && self.begin_key_walk(pending, args, (clock, false), replies) {
             return;
         }
         let mut out = std::mem::take(&mut self.scratch.reply);

@@ -213,7 +213,7 @@ impl GroupReplica {
         &mut self,
         pending: &PendingCommand,
         args: &Args,
-        now: Timestamp,
+        (now, is_checked): (Timestamp, bool),
         replies: &mut impl ReplySink,
     ) -> bool {
         let is_keys = pending.command.command.name == "KEYS" || lists_all(args);
@@ -229,6 +229,7 @@ impl GroupReplica {
         replies.walks(KeyWalk {
             number,
             request,
+            is_checked,
             found: Vec::new(),
             keys: 0,
             took_ns: 0,

@@ -6,6 +6,7 @@ use ringfort_settings::glob;
 use ringfort_store::NamesStep;
 
 use crate::context::{Context, Dispatcher};
+use crate::reply::collector::NEWER;
 use crate::reply::deferred::KeyWalk;
 use crate::reply::pieces::WaitingReply;
 
@@ -26,6 +27,11 @@ pub fn step(host: &mut impl Dispatcher) -> bool {
             out.extend_from_slice(&walk.found);
             let reply = WaitingReply::of(out);
             host.cx_mut().io.finish_read(request, reply, walk.took_ns);
+        } else if walk.is_checked {
+            let refusal = format!("{NEWER}{} 0\r\n", request.group);
+            host.cx_mut()
+                .io
+                .complete(request.target, refusal.as_bytes());
         } else {
             // The group's data was replaced or split, or its replica removed: route the command again.
             host.ask(&request.invocation(), request.group, None, request.target);
@@ -119,7 +125,7 @@ mod tests {
         other.send(worker, &["SET", "new", "v"]);
         worker.flush();
         while super::step(worker) {}
-        worker.flush();
+        settle(worker);
         assert_eq!(caller.heard(worker), "*1 $3 new ");
         alone.stop();
     }

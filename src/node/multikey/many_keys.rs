@@ -19,7 +19,7 @@ use crate::context::{Context, Dispatcher};
 use crate::group::KeyToRead;
 use crate::metrics::paths::Path;
 use crate::offload::{self, large_reads, OffloadHost};
-use crate::reply::collector::{Collector, PartTargets, SnapshotRead};
+use crate::reply::collector::{Collector, PartTargets, SnapshotRead, Tries};
 use crate::reply::deferred::LargeRead;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::{ClientCall, Invocation};
@@ -225,7 +225,7 @@ pub(super) fn run_in_batches(
     target: ReplyTo,
 ) {
     host.cx_mut().io.hold_next(&target);
-    split_into_batches(host, call, merge, target, 0);
+    split_into_batches(host, call, merge, target, Tries::default());
 }
 
 /// Splits the command and queues its parts. `tries` are the earlier ones of a snapshot read.
@@ -235,7 +235,7 @@ pub(super) fn split_into_batches<H: MultiKeyHost>(
     call: &Invocation,
     merge: Merge,
     target: ReplyTo,
-    tries: u8,
+    tries: Tries,
 ) {
     let cx = host.cx_mut();
     let map = cx.reader.map.clone();
@@ -243,10 +243,8 @@ pub(super) fn split_into_batches<H: MultiKeyHost>(
     let split = move |invocation: &Invocation, target: ReplyTo| {
         let (mut parts, join) = split_and_join(invocation, merge, |key| map.group_of_key(key));
         let (command, database) = (invocation.command, invocation.database);
-        let read = is_snapshot.then(|| SnapshotRead {
-            tries,
-            ..SnapshotRead::new(Forwarded::new(invocation, GroupId(0), target))
-        });
+        let read = is_snapshot
+            .then(|| SnapshotRead::new(Forwarded::new(invocation, GroupId(0), target), tries));
         move |host: &mut H| {
             let targets = match read {
                 Some(read) => snapshot_reads::wrap(host.cx_mut(), read, &mut parts, join),

@@ -3,7 +3,7 @@
 //! The groups are visited in turn. One that has no other slots gets the command itself, and so does any for KEYS. The others are
 //! read in pages (RF.SLOTKEYS). The slots of a group that changes meanwhile are visited again.
 //!
-//! A flush of several groups is a transaction instead, unless the log is full. Each group flushes in one step (RF.PURGESLOTS), or
+//! DBSIZE and KEYS of several groups are [snapshot reads](super::snapshot_reads) instead. A flush of several groups is a transaction, unless the log is full. Each group flushes in one step (RF.PURGESLOTS), or
 //! page by page while there are older nodes.
 
 use ringfort_cluster::{codec, GroupId, MapVersion, SlotSet, SLOTS};
@@ -15,8 +15,9 @@ use ringfort_protocol::replies::{integer, strings, ReplyReader};
 use ringfort_protocol::{OwnedArgs, Reply};
 
 use super::spread::await_replies;
+use super::{random_key, MultiKeyHost};
 use crate::capability::Capability;
-use crate::context::{Context, Dispatcher};
+use crate::context::Context;
 use crate::group::slot_keys::{slot_keys_args, PageHead};
 use crate::reply::collector::{INVALID_PEER_REPLY, PARTLY_APPLIED};
 use crate::reply::io::{Forwarded, RoundsTime};
@@ -84,7 +85,7 @@ pub(super) fn scanned_slots(cx: &Context, caller: Caller) -> Option<SlotSet> {
 }
 
 /// Runs one of these commands if it covers only some slots. Returns false, with nothing done, otherwise.
-pub(super) fn run(host: &mut impl Dispatcher, call: &ClientCall) -> bool {
+pub(super) fn run(host: &mut impl MultiKeyHost, call: &ClientCall) -> bool {
     let (cx, invocation) = (host.cx_mut(), &call.invocation);
     let Some(remaining) = own_slots(cx, invocation.caller) else {
         return false;
@@ -116,14 +117,17 @@ pub(super) fn run(host: &mut impl Dispatcher, call: &ClientCall) -> bool {
 
 impl Sweep {
     /// The order is random, for the sake of RANDOMKEY.
-    fn begin_visit<D: Dispatcher>(mut self, host: &mut D) {
+    fn begin_visit<D: MultiKeyHost>(mut self, host: &mut D) {
         let (cx, is_draw) = (host.cx_mut(), self.job == Job::Draw);
         let slot = self
             .remaining
             .iter()
             .nth(cx.rng.below(self.remaining.len().max(1)));
         let Some(slot) = slot else {
-            return self.answer(cx);
+            return match is_draw {
+                true => random_key::on_none_found(host, self.request, self.time, true),
+                false => self.answer(cx),
+            };
         };
         let (map, database) = (&cx.reader.map, self.request.database);
         let group = map.group_of(slot);
@@ -167,7 +171,7 @@ impl Sweep {
     }
 
     /// Reads the next page of the visit, or ends it.
-    fn read_page<D: Dispatcher>(mut self, host: &mut D) {
+    fn read_page<D: MultiKeyHost>(mut self, host: &mut D) {
         if self.job == Job::Draw && self.count > 0 {
             return self.answer(host.cx_mut());
         }
@@ -182,7 +186,7 @@ impl Sweep {
         });
     }
 
-    fn take_page<D: Dispatcher>(mut self, host: &mut D, database: u16, reply: &[u8]) {
+    fn take_page<D: MultiKeyHost>(mut self, host: &mut D, database: u16, reply: &[u8]) {
         let words = strings(reply).unwrap_or_default();
         let Some((Ok(head), names)) = words
             .split_first()
@@ -211,7 +215,7 @@ impl Sweep {
     }
 
     /// Sends a command to the group. `then` gets its reply, unless that is an error or the group has changed.
-    fn ask<D: Dispatcher>(
+    fn ask<D: MultiKeyHost>(
         mut self,
         host: &mut D,
         args: &OwnedArgs,
@@ -266,7 +270,6 @@ impl Sweep {
         match self.job {
             Job::Count => reply.int(self.count as i64),
             Job::List => reply.array(self.count as usize),
-            Job::Draw if self.count == 0 => reply.null(),
             Job::Draw => {}
             Job::Flush | Job::FlushAll => reply.ok(),
         }

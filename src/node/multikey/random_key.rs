@@ -5,15 +5,18 @@
 
 use ringfort_cluster::{GroupId, MapVersion};
 use ringfort_protocol::replies::{integer, is_null};
-use ringfort_protocol::Reply;
+use ringfort_protocol::{OwnedArgs, Reply};
 
-use super::spread::{await_replies, send_dbsize};
-use crate::context::{Context, Dispatcher};
+use super::spread::{await_replies, groups_for, send_dbsize};
+use super::{snapshot_reads, MultiKeyHost};
+use crate::capability::Capability;
+use crate::context::Context;
 use crate::reply::io::{Forwarded, RoundsTime};
+use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
 
-pub(crate) fn run(host: &mut impl Dispatcher, call: &ClientCall) {
+pub(crate) fn run(host: &mut impl MultiKeyHost, call: &ClientCall) {
     if super::own_slots::run(host, call) {
         return;
     }
@@ -38,7 +41,7 @@ struct Draw {
     map_version: MapVersion,
 }
 
-fn start(host: &mut impl Dispatcher, mut it: Draw) {
+fn start(host: &mut impl MultiKeyHost, mut it: Draw) {
     it.map_version = host.cx().reader.map.version();
     let (groups, database) = (host.cx().reader.map.serving().to_vec(), it.request.database);
 
@@ -57,7 +60,7 @@ fn start(host: &mut impl Dispatcher, mut it: Draw) {
 }
 
 /// `sizes` lists the candidate groups with their numbers of keys.
-fn draw<D: Dispatcher>(host: &mut D, it: Draw, mut sizes: Vec<(GroupId, usize)>) {
+fn draw<D: MultiKeyHost>(host: &mut D, it: Draw, mut sizes: Vec<(GroupId, usize)>) {
     let cx = host.cx_mut();
     cx.flush_wanted = true;
     let total: usize = sizes.iter().map(|(_, keys)| keys).sum();
@@ -66,9 +69,7 @@ fn draw<D: Dispatcher>(host: &mut D, it: Draw, mut sizes: Vec<(GroupId, usize)>)
         // The keys may have moved to a new group.
         return start(host, it);
     } else if total == 0 {
-        let mut null = Vec::new();
-        Reply::new(&mut null, request.target.proto).null();
-        return finish(cx, request, &it.time, &null);
+        return on_none_found(host, it.request, it.time, false);
     }
     let (drawn, mut keys_so_far) = (cx.rng.below(total), 0);
     let at = sizes.iter().position(|(_, keys)| {
@@ -92,6 +93,39 @@ fn draw<D: Dispatcher>(host: &mut D, it: Draw, mut sizes: Vec<(GroupId, usize)>)
     let invocation =
         Invocation::for_reply(&targets.of(0), CommandLine::of(args.as_args()), database);
     host.send(&invocation, group, targets.of(0));
+}
+
+/// Each group was empty when it was asked. But a key may have moved between them, so the reply is null only if all are empty at once.
+pub(super) fn on_none_found(
+    host: &mut impl MultiKeyHost,
+    request: Forwarded,
+    time: RoundsTime,
+    is_cluster: bool,
+) {
+    let (mut null, database) = (Vec::new(), request.database);
+    Reply::new(&mut null, request.target.proto).null();
+    let caller = Caller {
+        is_cluster,
+        ..request.target.caller()
+    };
+    if groups_for(host.cx(), caller).len() < 2 || !host.cx().has(Capability::PARTIAL_LISTINGS) {
+        return finish(host.cx_mut(), &request, &time, &null);
+    }
+    let target = host.call_back_later(move |host, size| match integer(&size) {
+        Some(0) => finish(host.cx_mut(), &request, &time, &null),
+        Some(_) => snapshot_reads::run_locked(
+            host,
+            &Invocation {
+                caller,
+                ..request.invocation()
+            },
+            request.target,
+        ),
+        None => host.cx_mut().io.complete(request.target, &size),
+    });
+    let args = OwnedArgs::new(["DBSIZE"]);
+    let call = Invocation::for_reply(&target, CommandLine::of(args.as_args()), database);
+    snapshot_reads::start(host, &Invocation { caller, ..call }, target);
 }
 
 fn finish(cx: &mut Context, request: &Forwarded, time: &RoundsTime, reply: &[u8]) {

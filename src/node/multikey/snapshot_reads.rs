@@ -12,12 +12,13 @@ use ringfort_protocol::OwnedArgs;
 
 use super::cost::has_many_keys;
 use super::exec_parts::split_exec;
-use super::spread::split_and_join;
+use super::own_slots::own_slots;
+use super::spread::{groups_for, split_and_join};
 use super::{many_keys, stream_reads, MultiKeyHost};
 use crate::capability::Capability;
 use crate::context::Context;
 use crate::os::reached;
-use crate::reply::collector::{Collector, Join, PartTargets, SnapshotRead};
+use crate::reply::collector::{Collector, Join, PartTargets, SnapshotRead, Tries};
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
@@ -34,17 +35,27 @@ pub(crate) fn is_part(command: &Registered) -> bool {
 /// `call` is an RF.EXECREAD whose commands split by group, or a read with a part for each key, stream or group.
 pub(crate) fn start(host: &mut impl MultiKeyHost, call: &Invocation, target: ReplyTo) {
     let is_known = matches!(call.command.command.name, "MGET" | "EXISTS");
+    let tries = Tries {
+        is_cluster: call.caller.is_cluster,
+        ..Tries::default()
+    };
     match is_known || host.cx().has(Capability::ORDERED_RUNS) {
         true => send(
             host,
-            SnapshotRead::new(Forwarded::new(call, GroupId(0), target)),
+            SnapshotRead::new(Forwarded::new(call, GroupId(0), target), tries),
         ),
         false => run_locked(host, call, target),
     }
 }
 
+fn call_of(read: &SnapshotRead) -> Invocation<'_> {
+    let mut call = read.request.invocation();
+    call.caller.is_cluster = read.tries.is_cluster;
+    call
+}
+
 fn send(host: &mut impl MultiKeyHost, read: SnapshotRead) {
-    let (call, cx) = (read.request.invocation(), host.cx_mut());
+    let (call, cx) = (call_of(&read), host.cx_mut());
     let (mut parts, join) = match call.command.command.spread {
         Spread::ByKey(merge) if has_many_keys(&call) => {
             return many_keys::split_into_batches(
@@ -52,17 +63,22 @@ fn send(host: &mut impl MultiKeyHost, read: SnapshotRead) {
                 &call,
                 merge,
                 read.request.target,
-                read.tries,
+                read.tries.clone(),
             );
         }
         Spread::ByKey(merge) => split_and_join(&call, merge, |key| cx.group_of(key)),
         Spread::EachStream => stream_reads::split(cx, &call),
         Spread::Everywhere(merge) => {
-            let part = |group: &GroupId| (*group, OwnedArgs::copy_of(&call.args));
-            (
-                cx.reader.map.serving().iter().map(part).collect(),
-                Join::Merge(merge),
-            )
+            let (groups, own) = (groups_for(cx, call.caller), own_slots(cx, call.caller));
+            let slots = groups.iter().filter_map(|it| cx.reader.map.slots(*it));
+            // Only a transaction can leave out some of a group's slots.
+            if groups.is_empty()
+                || own.is_some_and(|own| !slots.into_iter().all(|it| own.includes(it)))
+            {
+                return run_locked(host, &call, read.request.target);
+            }
+            let part = |group| (group, OwnedArgs::copy_of(&call.args));
+            (groups.into_iter().map(part).collect(), Join::Merge(merge))
         }
         _ => {
             let Some(mut split) = split_exec(&call, |key| cx.group_of(key)) else {
@@ -99,6 +115,10 @@ pub(super) fn wrap(
         let index = local
             .max(cx.io.seen_indexes.get(group).copied())
             .unwrap_or(0);
+        let index = match read.tries.is_unread(*group) || !cx.has(Capability::ORDERED_RUNS) {
+            true => index as i64,
+            false => !(index as i64),
+        };
         args.extend_front([AFTER, itoa::Buffer::new().format(index)]);
     }
     let target = read.request.target;
@@ -118,38 +138,47 @@ pub(crate) fn repeat(host: &mut impl MultiKeyHost) {
 #[cold]
 fn repeat_all(host: &mut impl MultiKeyHost) {
     for mut read in std::mem::take(&mut host.cx_mut().io.queues.refused_reads) {
+        let refusers = read.newer.iter().map(|it| it.0);
+        read.tries.unread = refusers.filter(|it| read.tries.is_unread(*it)).collect();
+        read.tries.count += 1;
         host.cx_mut().io.seen_indexes.extend(read.newer.drain(..));
-        read.tries += 1;
         reached("reads repeated at the leaders", 1);
-        match read.tries < TRIES_MAX {
+        match read.tries.count < TRIES_MAX {
             true => send(host, read),
-            false => run_locked(host, &read.request.invocation(), read.request.target),
+            false => run_locked(host, &call_of(&read), read.request.target),
         }
     }
     host.cx_mut().flush_wanted = true;
 }
 
-fn run_locked(host: &mut impl MultiKeyHost, call: &Invocation, target: ReplyTo) {
+pub(super) fn run_locked(host: &mut impl MultiKeyHost, call: &Invocation, target: ReplyTo) {
     let mut packing = Packing::default();
     match call.command.command.spread {
         Spread::EachStream => return stream_reads::run_locked(host, call, target),
-        Spread::Everywhere(_) => packing.command_on_copies(call.database, call.command, &call.args),
+        Spread::Everywhere(_) | Spread::Draw => {
+            packing.command_on_copies(call.database, call.command, &call.args)
+        }
         // Its parts return only what was asked for, where copies would have whole values.
         Spread::ByKey(_) if !has_many_keys(call) => {
             packing.command(call.database, call.command, call.args.from(0))
         }
         _ => return host.run_as_transaction(call, target),
     }
-    run_packed(host, packing, target, move |cx, reply| {
-        (cx.io).complete(target, reply.strip_prefix(b"*1\r\n").unwrap_or(reply));
-    });
+    run_packed(
+        host,
+        packing,
+        (call.caller.is_cluster, target),
+        move |cx, reply| {
+            (cx.io).complete(target, reply.strip_prefix(b"*1\r\n").unwrap_or(reply));
+        },
+    );
 }
 
 /// Runs commands as a transaction with the options of `target`. `then` gets its reply.
 pub(super) fn run_packed(
     host: &mut impl MultiKeyHost,
     mut packing: Packing,
-    target: ReplyTo,
+    (is_cluster, target): (bool, ReplyTo),
     then: impl FnOnce(&mut Context, &[u8]) + Send + 'static,
 ) {
     let packed = packing.take(true).expect("it has commands");
@@ -158,6 +187,7 @@ pub(super) fn run_packed(
     host.cx_mut().io.pass_outline_to(&callback);
     let waiter = callback.waiter;
     let target = ReplyTo { waiter, ..target };
-    let exec = Invocation::for_reply(&target, line.borrowed(), packed.database);
+    let mut exec = Invocation::for_reply(&target, line.borrowed(), packed.database);
+    exec.caller.is_cluster = is_cluster;
     host.run_as_transaction(&exec, target);
 }

@@ -112,18 +112,21 @@ pub(crate) fn everywhere(host: &mut impl MultiKeyHost, call: &ClientCall, merge:
         let target = host.cx_mut().io.target_of(call);
         return host.run_as_transaction(&call.invocation, target);
     }
-    if super::own_slots::run(host, call) {
-        return;
-    }
-    let groups = groups_for(host.cx(), call.invocation.caller);
-    if groups.is_empty() {
-        return scratch::run_without_keys(host, call);
-    }
-    let (reader, invocation) = (&host.cx().reader, &call.invocation);
-    if matches!(invocation.command.command.name, "DBSIZE" | "KEYS") && groups.len() > 1 {
+    let (cx, invocation) = (host.cx(), &call.invocation);
+    let groups = groups_for(cx, invocation.caller);
+    let may_span = !invocation.caller.is_cluster || cx.has(Capability::SLOT_LISTS);
+    if matches!(invocation.command.command.name, "DBSIZE" | "KEYS") && groups.len() > 1 && may_span
+    {
         let target = host.cx_mut().io.target_of(call);
         return snapshot_reads::start(host, invocation, target);
     }
+    if super::own_slots::run(host, call) {
+        return;
+    }
+    if groups.is_empty() {
+        return scratch::run_without_keys(host, call);
+    }
+    let reader = &host.cx().reader;
     if reader.next_map.has_join_since(reader.map.version())
         && invocation.command.command.name != "SWAPDB"
     {

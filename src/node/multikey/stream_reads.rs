@@ -64,7 +64,7 @@ pub(super) fn run_locked(host: &mut impl MultiKeyHost, call: &Invocation, target
         packing.command(call.database, call.command, part.as_args().from(0));
     }
     let is_write = call.command.is_write;
-    snapshot_reads::run_packed(host, packing, target, move |cx, reply| {
+    snapshot_reads::run_packed(host, packing, (false, target), move |cx, reply| {
         let Some(parts) = elements(reply).filter(|it| !it.is_empty()) else {
             return cx.io.complete(target, reply);
         };

@@ -89,18 +89,34 @@ pub const NEWER: &str = "-RF.NEWER ";
 pub struct SnapshotRead {
     /// Its `group` is unused.
     pub request: Forwarded,
-    /// The number of its earlier tries.
-    pub tries: u8,
+    pub tries: Tries,
     /// The groups that have refused, with their indexes.
     pub newer: Vec<(GroupId, u64)>,
 }
 
+/// What a [`SnapshotRead`] keeps from one try to the next.
+#[derive(Clone, Default)]
+pub struct Tries {
+    pub count: u8,
+    /// The groups that have refused all of them. The others have counted their hits and misses.
+    pub unread: Vec<GroupId>,
+    /// It covers only the slots of which this node is the master.
+    pub is_cluster: bool,
+}
+
+impl Tries {
+    pub fn is_unread(&self, group: GroupId) -> bool {
+        self.count == 0 || self.unread.contains(&group)
+    }
+}
+
 impl SnapshotRead {
-    pub fn new(request: Forwarded) -> Self {
+    pub fn new(request: Forwarded, tries: Tries) -> Self {
+        let newer = Vec::new();
         Self {
             request,
-            tries: 0,
-            newer: Vec::new(),
+            tries,
+            newer,
         }
     }
 

@@ -70,6 +70,8 @@ pub struct KeyWalk {
     /// Identifies the walk in the group's keyspace.
     pub(crate) number: u64,
     pub(crate) request: Forwarded,
+    /// It is a part of a read of several groups, so it cannot be repeated by itself.
+    pub(crate) is_checked: bool,
     /// The matching names as bulk strings, and their count.
     pub(crate) found: Vec<u8>,
     pub(crate) keys: usize,

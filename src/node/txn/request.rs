@@ -20,7 +20,8 @@ use ringfort_commands::transactions::items::{
 };
 use ringfort_commands::transactions::on_copies::{may_read_more, needs_own_copies};
 use ringfort_commands::transactions::packed::Packing;
-use ringfort_commands::{for_each_key, Merge, Registered, Run, Spread};
+use ringfort_commands::transactions::pauses::has_pause;
+use ringfort_commands::{for_each_key, sort_as_sent, Merge, Registered, Run, Spread};
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{Args, OwnedArgs};
 
@@ -462,7 +463,7 @@ impl TransactionRequest {
         Exclusion {
             listings: listings(&self.args.as_args(), slots.is_some()),
             // A search covers all slots.
-            locks_others: is_exec,
+            locks_others: has_pause(&self.args.as_args()),
             needs_sizes: has_sizes && (self.runs_scripts || is_exec && slots.is_some()),
             slots,
         }
