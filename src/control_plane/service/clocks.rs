@@ -118,6 +118,7 @@ impl ControlPlane {
             let Some((reading, majority)) = self.measure_offset(leader, previous).await else {
                 return;
             };
+            self.shared.clock_check.note_round_trip(reading);
             *last = Some(Measurement {
                 leader,
                 term,
@@ -178,6 +179,7 @@ impl ControlPlane {
             let controller = with_own_reading(state, self.me(), measure_wall_clock(), now);
             if let Some(reading) = reading {
                 controller.heard_clock(from, reading, now);
+                self.shared.clock_check.note_round_trip(reading);
             }
             controller.clock_of_most(&topology, now)
         });

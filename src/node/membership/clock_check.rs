@@ -2,7 +2,7 @@
 //! node gives up leadership and does not campaign. The server's control plane measures it.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
 use std::sync::Mutex;
 
 use ringfort_controller::ClockReading;
@@ -28,9 +28,26 @@ pub struct ClockCheck {
     is_pending: AtomicBool,
     /// The only other node has a different time.
     is_disputed: AtomicBool,
+    round_trip_us: AtomicU64,
 }
 
 impl ClockCheck {
+    /// About the shortest round trip of the recent comparisons, which excludes the waits of busy nodes. 0 before the first.
+    pub fn round_trip_us(&self) -> u64 {
+        self.round_trip_us.load(Relaxed)
+    }
+
+    /// A shorter one counts at once, and longer ones raise it slowly.
+    pub fn note_round_trip(&self, reading: ClockReading) {
+        let (us, before) = (2 * reading.within_us, self.round_trip_us());
+        let us_max = if before == 0 {
+            us
+        } else {
+            before + before.div_ceil(32)
+        };
+        self.round_trip_us.store(us.min(us_max), Relaxed);
+    }
+
     /// The offset from the majority's clock; without a majority, from the meta group leader's.
     pub fn ahead_us(&self) -> i64 {
         self.ahead_us.load(Relaxed)

@@ -1,12 +1,13 @@
 //! What a worker has learned from aborted transactions: the groups' fences, and the keys that
 //! transactions of other workers use too. Requests on such a hot key are sent to the leader of its
 //! group (RF.DELEGATE). They meet there, and commit in batches instead of aborting each other.
+//! Pipelines conflict on other keys each time, so they all meet at one leader (docs/design/order.md, "Runs that write").
 
 use std::collections::BTreeMap;
 
 use ringfort_cluster::{GroupId, Monotonic};
 use ringfort_commands::transactions::items::can_run;
-use ringfort_protocol::Args;
+use ringfort_protocol::{Args, OwnedArgs};
 
 use super::batches::BySlot;
 use super::coordinator::Coordinator;
@@ -17,6 +18,7 @@ use crate::capability::Capability;
 use crate::context::Context;
 use crate::metrics::paths::Path;
 use crate::multikey::snapshot_reads;
+use crate::os::reached;
 use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
@@ -32,8 +34,12 @@ const BUSY_US: u64 = 5_000;
 /// nodes. So for this long after a conflict, they queue at all their groups instead of trying first.
 const NARROW_KEYS_MAX: usize = 256;
 const WIDE_QUEUE_US: u64 = 1_000_000;
-/// Delegated requests with more keys are pipelines, whose keys add up as those of a batch do.
+/// On a slow network the limit is higher, because that queue takes several round trips for each node.
+const NARROW_KEYS_PER_US: usize = 2;
+/// Runs with more keys are pipelines, whose keys add up as those of a batch do.
 const SINGLE_KEYS_MAX: usize = 8;
+/// Pipelines meet if two of this many attempts conflict. Rarer conflicts cost fewer round trips than delegation.
+const FREQUENT_ATTEMPTS: u64 = 8;
 
 const INVALID: &str =
     "ERR cannot run the delegated command; check that all nodes run the same version";
@@ -68,6 +74,11 @@ pub(super) struct Contention {
     /// Keys count by their slots.
     hot: BySlot<HotKey>,
     pub(super) wide_queue_until: Monotonic,
+    /// Until then, all runs are delegated to one leader.
+    meet_until: Monotonic,
+    /// The attempts that it has coordinated, and the count up to which a further conflict of pipelines is a frequent one.
+    pub(super) attempts: u64,
+    frequent_until: u64,
     /// Those that are not 0, by group.
     pub(super) fences: BTreeMap<GroupId, u64>,
 }
@@ -97,17 +108,29 @@ impl Contention {
             conflicts.extend(participant.had_conflict.then_some(participant.group));
         }
         let mut claims = (request.claims.iter()).filter(|it| conflicts.contains(&it.group));
-        if !is_wide(request) {
-            claims.for_each(|it| *self.hot.of(it.slot) = HotKey::new(cx.monotonic()));
+        let now = cx.monotonic();
+        if !is_wide(cx, request) && !request.callers().iter().any(is_pipeline) {
+            claims.for_each(|it| *self.hot.of(it.slot) = HotKey::new(now));
         } else if claims.next().is_some() {
-            self.wide_queue_until = cx.monotonic().plus_us(WIDE_QUEUE_US);
+            let until =
+                std::mem::replace(&mut self.frequent_until, self.attempts + FREQUENT_ATTEMPTS);
+            if is_wide(cx, request) {
+                self.wide_queue_until = now.plus_us(WIDE_QUEUE_US);
+            } else if self.attempts < until {
+                self.meet_until = now.plus_us(HOT_US);
+            }
         }
         request.contended.extend(&conflicts);
         !conflicts.is_empty()
     }
 
     /// The group whose leader should coordinate the requests, unless that is this worker.
-    fn coordinator_of(&mut self, cx: &Context, members: &[TransactionRequest]) -> Option<GroupId> {
+    fn coordinator_of(
+        &mut self,
+        cx: &Context,
+        members: &[TransactionRequest],
+        unreachable: &[GroupId],
+    ) -> Option<GroupId> {
         // The terms of a script on copies have the newest semantics.
         let may_leave = cx.has(Capability::ALL)
             && cx.allows(Path::Delegated)
@@ -116,30 +139,61 @@ impl Contention {
         let is_whole = members.len() == 1 || !members.iter().any(|it| it.runs_scripts);
         // The delegate would not know the client's id for CLIENT TRACKING NOLOOP, nor where the commands of a run end.
         let may_delegate = |it: &TransactionRequest| {
-            it.target.author == 0 && !it.follows_push && it.is_batchable && !is_wide(it)
+            it.target.author == 0 && !it.follows_push && it.is_batchable && !is_wide(cx, it)
         };
         if !may_leave || !is_whole || !members.iter().all(may_delegate) {
             return None;
         }
         let claims = members.iter().flat_map(|it| it.claims.iter());
+        let meets = members[0].is_run && cx.monotonic() < self.meet_until;
         let is_hot = |it: &&Claim| {
             cx.monotonic() < self.hot.get(it.slot).until
                 && self.hot.of(it.slot).on_request(cx.monotonic())
         };
-        let group = claims.filter(is_hot).map(|it| it.group).min()?;
+        let group = match meets {
+            true => *(cx.reader.map.serving().iter()).find(|it| !unreachable.contains(it))?,
+            false => claims.filter(is_hot).map(|it| it.group).min()?,
+        };
         let is_here = cx.shared.leadership.leads(group) && cx.worker_of(group) == cx.number;
         (!is_here).then_some(group)
     }
 }
 
-fn is_wide(request: &TransactionRequest) -> bool {
-    request.claims.len() > NARROW_KEYS_MAX
+fn narrow_keys_max(cx: &Context) -> usize {
+    NARROW_KEYS_MAX.max(cx.shared.clock_check.round_trip_us() as usize * NARROW_KEYS_PER_US)
 }
 
-/// Runs requests of one connection as one transaction, here or where their hot keys are led.
-pub(super) fn submit(host: &mut impl TxnHost, members: Vec<TransactionRequest>) {
+fn is_wide(cx: &Context, request: &TransactionRequest) -> bool {
+    request.claims.len() > narrow_keys_max(cx)
+}
+
+fn is_pipeline(request: &TransactionRequest) -> bool {
+    request.is_run && request.claims.len() > SINGLE_KEYS_MAX
+}
+
+/// Adds to a packed run a read in `group`, which has to take part in order to record the run's reply. Its connection ignores that read.
+fn involve(cx: &Context, group: GroupId, database: u16, run: &mut OwnedArgs) {
+    let mut names = (0u64..).map(|it| format!("RF.DELEGATE {it}"));
+    let name = names.find(|it| cx.group_of(it.as_bytes()) == group);
+    run.extend([
+        &database.to_string(),
+        "2",
+        "RF.STATE",
+        &name.expect("the group has slots"),
+    ]);
+}
+
+/// Runs requests of one connection as one transaction, here or where they meet those of other workers.
+pub(super) fn submit(
+    host: &mut impl TxnHost,
+    members: Vec<TransactionRequest>,
+    unreachable: &[GroupId],
+) {
     let (transactions, cx) = host.transactions_and_cx();
-    let Some(group) = transactions.contention.coordinator_of(cx, &members) else {
+    let Some(group) = transactions
+        .contention
+        .coordinator_of(cx, &members, unreachable)
+    else {
         return batches::add(host, members);
     };
     cx.io.stats.count_path(Path::Delegated, members.len());
@@ -149,11 +203,15 @@ pub(super) fn submit(host: &mut impl TxnHost, members: Vec<TransactionRequest>) 
             .filter(|it| it.coordinator.is_forwarded())
             .count()
     };
-    if members[0].is_run && keys > SINGLE_KEYS_MAX && keys * delegated() > NARROW_KEYS_MAX {
+    if is_pipeline(&members[0]) && keys * delegated() > narrow_keys_max(cx) {
         transactions.contention.wide_queue_until = cx.monotonic().plus_us(WIDE_QUEUE_US);
     }
     let mut request = TransactionRequest::batch(members);
     let mut args = request.with_texts();
+    if !request.claims.iter().any(|it| it.group == group) {
+        reached("runs delegated to a group without their keys", 1);
+        involve(cx, group, request.database, &mut args);
+    }
     args.extend_front(["RF.DELEGATE"]);
     request.claims = Vec::new();
     let (coordinator, steps) = Coordinator::forward(driver::new_id(cx), group, args);

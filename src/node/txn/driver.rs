@@ -210,6 +210,7 @@ pub(super) fn begin(host: &mut impl TxnHost, mut request: TransactionRequest) {
         let reply = format!("-{SPLIT_APART}\r\n").into_bytes();
         return fail_members(request, reply, is_stranded).carry_out(host);
     }
+    transactions.contention.attempts += 1;
     let (coordinator, steps) = plan::start(transactions, cx, id, &mut request);
     run(host, coordinator, Some(request), steps);
 }

@@ -134,7 +134,7 @@ fn start(
                 request.follows_push = follows_push(queue, count);
                 let mut commands = queue.iter().take(count);
                 request.is_separable = commands.all(|it| it.slot.is_some() || !it.command.is_write);
-                contention::submit(host, vec![request]);
+                contention::submit(host, vec![request], unreachable);
             }
         }
         _ if count == 1 && first.plan != Plan::Atomic => {
@@ -279,7 +279,7 @@ fn transact<H: TxnHost>(host: &mut H, members: Vec<TransactionRequest>, caller: 
                 )
             });
         }
-        _ => contention::submit(host, members),
+        _ => contention::submit(host, members, &[]),
     }
 }
 

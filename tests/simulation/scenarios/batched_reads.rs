@@ -120,9 +120,10 @@ fn reads_go_on_when_their_replica_hangs_or_dies() {
 
 #[test]
 fn wide_msets_of_all_nodes_commit_and_are_never_seen_in_part() {
-    // Narrower ones are delegated.
+    // Narrower ones are delegated, and on a slower network these are too.
     const KEYS: usize = 300;
     simulated(|| {
+        with(|it| it.context.network.settings.delay_us = (20, 60));
         let (cluster, _) = TestCluster::start_four(&[("--auto-split", "no")]);
         let mut clients = [0, 1, 2, 3].map(|it| cluster.connect(it));
         let each =
