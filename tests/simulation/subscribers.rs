@@ -1,11 +1,11 @@
 //! Pub/Sub. Each publisher's connection numbers its messages. A subscriber must get them in order
 //! and without a gap, from the confirmation of its subscription for as long as it stays connected. Until the first fault,
-//! it must also get a message before any that was published after the reply to it.
+//! it must also get a message before any that was published after the reply to it. A PUBLISH that gets an error leaves no gap.
 //!
 //! Each subscription has its own channel. On a shared one, it could get a message that was sent for
 //! an earlier subscriber, before the publisher's node has learned of the new one.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::clients::{encode, Reply};
 use crate::cluster::PLAIN_PORT;
@@ -22,6 +22,16 @@ const CLIENTS: usize = 4;
 pub struct Subscribers {
     connections: [Option<Connection>; CLIENTS],
     opened: u64,
+    /// The publishers that have closed their connections after an error. Their later commands may still have run.
+    refused: BTreeSet<String>,
+    /// The gaps whose messages may yet turn out to have been refused.
+    gaps: Vec<Gap>,
+}
+
+struct Gap {
+    publisher: String,
+    /// The messages before and after it.
+    ends: (u64, u64),
 }
 
 struct Connection {
@@ -116,7 +126,15 @@ impl Subscribers {
         let is_calm = context.now() < context.plan.first_fault_at;
         while let Some(reply) = Reply::take_from(&mut connection.input) {
             match reply {
-                Reply::Error(_) => return context.close(connection.socket),
+                Reply::Error(_) => {
+                    let publisher = connection.number.to_string();
+                    let failed = connection.unanswered.front().map(|it| it.0);
+                    (self.gaps)
+                        .retain(|it| it.publisher != publisher || failed > Some(it.ends.0 + 1));
+                    context.check(self.check_gaps());
+                    self.refused.insert(publisher);
+                    return context.close(connection.socket);
+                }
                 Reply::Int(_) => context.check(self.note_published(&mut connection, is_calm)),
                 Reply::Array(parts) => {
                     connection.is_confirmed = true;
@@ -124,13 +142,32 @@ impl Subscribers {
                         context.count("messages in order", 1);
                         let is_checked = connection.predecessors.contains_key(message);
                         context.count("acknowledged messages in order", is_checked.into());
-                        context.check(connection.record(message));
+                        context.check(connection.record(message, &mut self.gaps));
                     }
                 }
                 _ => {}
             }
         }
         self.connections[client] = Some(connection);
+        context.check(self.check_gaps());
+    }
+
+    /// A gap is a fault once its publisher can get no error for its first message.
+    fn check_gaps(&mut self) -> Result<(), String> {
+        self.gaps.retain(|it| !self.refused.contains(&it.publisher));
+        for Gap {
+            publisher,
+            ends: (last, next),
+        } in &self.gaps
+        {
+            let mut all = self.connections.iter().flatten();
+            let sender = all.find(|it| it.number.to_string() == *publisher);
+            let first = sender.and_then(|it| it.unanswered.front());
+            if first.is_none_or(|it| it.0 > last + 1) {
+                return Err(format!("a subscriber gets message {next} of publisher {publisher} after message {last}"));
+            }
+        }
+        Ok(())
     }
 
     fn note_published(&mut self, publisher: &mut Connection, is_calm: bool) -> Result<(), String> {
@@ -150,7 +187,7 @@ impl Subscribers {
 }
 
 impl Connection {
-    fn record(&mut self, message: &str) -> Result<(), String> {
+    fn record(&mut self, message: &str, gaps: &mut Vec<Gap>) -> Result<(), String> {
         let parsed = message
             .split_once(' ')
             .and_then(|it| Some((it.0, it.1.parse().ok()?)));
@@ -164,9 +201,14 @@ impl Connection {
         }
         let first = self.received.get(publisher).map_or(number, |it| it.0);
         match self.received.insert(publisher.into(), (first, number)) {
-            Some((_, last)) if last + 1 != number => Err(format!(
+            Some((_, last)) if number <= last => Err(format!(
                 "a subscriber gets message {number} of publisher {publisher} after message {last}"
             )),
+            Some((_, last)) if number > last + 1 => {
+                let (publisher, ends) = (publisher.into(), (last, number));
+                gaps.push(Gap { publisher, ends });
+                Ok(())
+            }
             _ => self.check_start(publisher),
         }
     }
