@@ -11,6 +11,7 @@ mod context;
 mod disk;
 mod end;
 mod every_command;
+mod fault_kinds;
 mod faults;
 mod isolation;
 mod kernel;

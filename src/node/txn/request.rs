@@ -21,7 +21,7 @@ use ringfort_commands::transactions::items::{
 use ringfort_commands::transactions::on_copies::{may_read_more, needs_own_copies};
 use ringfort_commands::transactions::packed::Packing;
 use ringfort_commands::transactions::pauses::has_pause;
-use ringfort_commands::{for_each_key, sort_as_sent, Merge, Registered, Run, Spread};
+use ringfort_commands::{for_each_key, Merge, Registered, Run, Spread};
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{Args, OwnedArgs};
 
