@@ -6,6 +6,7 @@
 
 mod ahead;
 mod compression;
+mod creations;
 mod edit;
 mod edit_str;
 mod eviction;

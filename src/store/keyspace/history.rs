@@ -4,13 +4,9 @@
 //! A division or join begins a new *branch* of the history. An [`Ancestor`] translates a position in an earlier branch into
 //! the current counters. After a join there may be several for one branch, and the key's own is among them.
 
-use std::collections::VecDeque;
-
+use super::creations::{Creations, CREATIONS_MAX};
 use super::Tombstones;
 
-/// How many creations are remembered. If more keys than this are created while a missing key
-/// without a tombstone is watched, and any key is removed, the watched key counts as changed.
-pub(super) const CREATIONS_MAX: usize = 2048;
 /// A join keeps this many of its source's creations.
 const JOINED_CREATIONS_MAX: usize = 256;
 const ANCESTORS_MAX: usize = 128;
@@ -28,7 +24,7 @@ pub struct KeyHistory {
     /// Counts SWAPDBs, which replace keys with others that may have the same versions.
     pub(super) swaps: u32,
     /// The low hash bits of the last created keys, oldest first.
-    created: VecDeque<u32>,
+    created: Creations,
     /// Later branches have higher numbers. Before semantics version 10 it is always 0.
     branch: u32,
     /// Ancestors of earlier branches may have been dropped.
@@ -59,18 +55,6 @@ struct Ancestor {
 }
 
 impl KeyHistory {
-    /// Several times as fast as `clone`, which copies a `VecDeque` one element at a time.
-    pub(super) fn copy(&self) -> Self {
-        Self {
-            created: <[&[u32]; 2]>::from(self.created.as_slices())
-                .concat()
-                .into(),
-            ancestors: self.ancestors.clone(),
-            tombstones: self.tombstones.clone(),
-            ..*self
-        }
-    }
-
     #[inline]
     pub(super) fn note_creation(&mut self, hash: u32) {
         self.tombstones.note_creation(hash);
@@ -89,7 +73,7 @@ impl KeyHistory {
     /// Whether a key was created from this index of `created` on.
     fn has_created(&self, hash: u32, from: usize) -> bool {
         let (hash, mut depth) = (self.stored(hash), 0usize);
-        self.created.range(from..).any(|&it| {
+        self.created.iter().skip(from).any(|it| {
             match it {
                 JOINED_BEGIN if self.branch != 0 => depth += 1,
                 JOINED_END => depth = depth.saturating_sub(1),
@@ -101,17 +85,14 @@ impl KeyHistory {
 
     #[inline]
     fn push(&mut self, hash: u32) {
-        if self.created.len() == CREATIONS_MAX {
-            self.created.pop_front();
-        }
-        self.created.push_back(hash);
+        self.created.push(hash);
         self.creations = self.creations.wrapping_add(1);
     }
 
     /// `later` must have begun with this history's tombstones.
     pub(super) fn append(&mut self, later: Self) {
         let creations = self.creations.wrapping_add(later.creations);
-        (later.created.into_iter()).for_each(|hash| self.note_creation(hash));
+        (later.created.iter()).for_each(|hash| self.note_creation(hash));
         (self.creations, self.tombstones) = (creations, later.tombstones);
         self.removals = self.removals.wrapping_add(later.removals);
     }
@@ -174,9 +155,7 @@ impl KeyHistory {
 
     fn set_branch(&mut self, branch: u32, mut ancestors: Vec<Ancestor>) {
         if self.branch == 0 {
-            self.created
-                .iter_mut()
-                .for_each(|it| *it = HASH_MIN.max(*it));
+            self.created = self.created.iter().map(|it| it.max(HASH_MIN)).collect();
         }
         ancestors.sort_unstable();
         ancestors.dedup();
@@ -212,8 +191,9 @@ impl KeyHistory {
         let kept = other.created.len().min(JOINED_CREATIONS_MAX);
         other
             .created
-            .range(other.created.len() - kept..)
-            .for_each(|hash| self.push(least.max(*hash)));
+            .iter()
+            .skip(other.created.len() - kept)
+            .for_each(|hash| self.push(least.max(hash)));
         ancestors.extend(other.branches().map(|it| {
             let later = other
                 .creations
@@ -241,7 +221,7 @@ impl KeyHistory {
             return Vec::new();
         }
         let mut numbers = vec![self.creations, self.removals, self.swaps];
-        numbers.extend(&self.created);
+        numbers.extend(self.created.iter());
         if self.branch != 0 {
             numbers.extend([self.branch, self.oldest_branch]);
             numbers.extend(
@@ -277,7 +257,7 @@ impl KeyHistory {
             creations: head.next().unwrap_or(0),
             removals: head.next().unwrap_or(0),
             swaps: head.next().unwrap_or(0),
-            created: head.take(CREATIONS_MAX).collect(),
+            created: head.collect(),
             branch,
             oldest_branch,
             ancestors: ancestors.as_chunks().0.iter().map(ancestor).collect(),

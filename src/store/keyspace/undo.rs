@@ -127,7 +127,7 @@ impl Keyspace {
             changes: Vec::with_capacity(16),
             names: Vec::with_capacity(512),
             whole: HashTable::with_capacity(14),
-            history: self.versions.history.copy(),
+            history: self.versions.history.clone(),
             patch_bytes: 0,
             is_patched: false,
         }));

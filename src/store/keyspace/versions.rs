@@ -246,7 +246,7 @@ fn metadata_version_of(entry: &KeyEntry) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keyspace::history::CREATIONS_MAX;
+    use crate::keyspace::creations::CREATIONS_MAX;
     use crate::{Deadline, Limits};
 
     const NOW: Timestamp = Timestamp(1_000);
