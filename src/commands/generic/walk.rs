@@ -10,28 +10,30 @@ use ringfort_store::{Keyspace, Timestamp, ValueRef};
 /// the start and at the end. Clients see a different cursor, which also encodes the group.
 pub fn scan(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult {
     let from = parse_cursor(call.arg(1))?;
-    answer_scan(keyspace, call, reply, |count, visit| {
-        keyspace.scan(from, count, call.now, visit).unwrap_or(0)
+    answer_scan(keyspace, call, reply, |count, matches, visit| {
+        let next = keyspace.scan_matching(from, count, call.now, matches, |key, _| visit(key));
+        next.unwrap_or(0)
     })
 }
 
-/// `step` visits about so many keys, and returns the next cursor.
+type Matches<'a> = &'a dyn Fn(&[u8], ValueRef<'_>) -> bool;
+
+/// `step` examines about so many keys, visits those that match, and returns the next cursor.
 fn answer_scan(
     keyspace: &Keyspace,
     call: &Call,
     reply: &mut Reply,
-    step: impl FnOnce(usize, &mut dyn FnMut(&[u8], ValueRef<'_>)) -> u64,
+    step: impl FnOnce(usize, Matches, &mut dyn FnMut(&[u8])) -> u64,
 ) -> CommandResult {
     let options = ScanOptions::parse(call, 2, true)?;
     let _scope = options.scope(keyspace);
     let mut keys = Vec::new();
     let mut shown = 0;
     let mut out = Reply::new(&mut keys, call.proto);
-    let next = step(options.count, &mut |key, value| {
-        if options.has_type_of(value) && options.lets_through(key) {
-            out.bulk(key);
-            shown += 1;
-        }
+    let matches: Matches = &|key, value| options.lets_through(key) && options.has_type_of(value);
+    let next = step(options.count, matches, &mut |key| {
+        out.bulk(key);
+        shown += 1;
     });
     reply.array(2);
     reply.bulk(next.to_string().as_bytes());
@@ -136,7 +138,7 @@ pub fn scan_in_order(
     reply: &mut Reply,
 ) -> Result<(usize, bool), CommandError> {
     let (mut seen, mut has_placeholders) = (0, false);
-    answer_scan(keyspace, call, reply, |count, visit| {
+    answer_scan(keyspace, call, reply, |count, matches, visit| {
         let step = match cursor {
             Some(cursor) => (cursor, end, count.max(STEP_KEYS_MIN)),
             None => (0, end, usize::MAX),
@@ -144,7 +146,9 @@ pub fn scan_in_order(
         shown(step_in_order(keyspace, step, call.now, |key, value| {
             seen += 1;
             has_placeholders |= value.is_placeholder();
-            visit(key, value);
+            if matches(key, value) {
+                visit(key);
+            }
         }))
     })?;
     Ok((seen, has_placeholders))

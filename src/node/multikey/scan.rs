@@ -196,8 +196,13 @@ impl Scan {
         let size = group.databases.keyspace(request.database).len();
         let examined = self.wanted.clamp(1, COUNT_MAX).min(size);
         self.examined_left = self.examined_left.saturating_sub(examined);
-        // An empty group is free, so that a small keyspace needs few calls.
-        let cost = if size == 0 { 0 } else { count.max(1) };
+        let cost = match next {
+            // So that a small keyspace needs few calls.
+            0 if size == 0 => 0,
+            0 => count.max(1),
+            // As in Redis, COUNT bounds the work, however few keys match.
+            _ => count.max(examined),
+        };
         self.budget = self.budget.saturating_sub(cost);
         match next {
             0 => self.cursor = Cursor::start_of(self.cursor.group.next()),

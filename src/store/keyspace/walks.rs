@@ -11,27 +11,40 @@ impl Keyspace {
     /// scan is visited exactly once.
     pub fn scan(
         &self,
+        cursor: u64,
+        wanted: usize,
+        now: Timestamp,
+        visit: impl FnMut(&[u8], ValueRef<'_>),
+    ) -> Option<u64> {
+        self.scan_matching(cursor, wanted, now, |_, _| true, visit)
+    }
+
+    /// The same for the keys that `matches` accepts. The others count as seen, but are neither hashed nor sorted.
+    pub fn scan_matching(
+        &self,
         mut cursor: u64,
         wanted: usize,
         now: Timestamp,
+        matches: impl Fn(&[u8], ValueRef<'_>) -> bool,
         mut visit: impl FnMut(&[u8], ValueRef<'_>),
     ) -> Option<u64> {
-        let mut seen = 0;
+        let (mut seen, mut found) = (0, Vec::<(u64, &KeyEntry)>::with_capacity(64));
         loop {
             let range = self.table.range_from(cursor)?;
             range.segments().for_each(TableSegment::expect_entries);
-            let mut entries: Vec<(u64, &KeyEntry)> = (range.segments())
-                .flat_map(TableSegment::entries)
-                .filter(|entry| !self.has_expired(entry, now))
-                .map(|entry| (self.hash(entry.key()), entry))
-                .filter(|&(hash, _)| range.contains(hash))
-                .collect();
-            // Sort by hash and then by key, so that the order does not depend on the segment's history.
-            entries.sort_unstable_by(|a, b| (a.0, a.1.key()).cmp(&(b.0, b.1.key())));
-            seen += entries.len();
-            for (_, entry) in &entries {
-                visit(entry.key(), entry.value());
+            for segment in range.segments() {
+                let is_covered = range.covers(segment);
+                for entry in segment.entries().filter(|it| !self.has_expired(it, now)) {
+                    let hash = || self.hash(entry.key());
+                    if is_covered || range.contains(hash()) {
+                        seen += 1;
+                        found.extend(matches(entry.key(), entry.value()).then(|| (hash(), entry)));
+                    }
+                }
             }
+            // Sort by hash and then by key, so that the order does not depend on the segment's history.
+            found.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| a.1.key().cmp(b.1.key())));
+            (found.drain(..)).for_each(|(_, entry)| visit(entry.key(), entry.value()));
             match range.next {
                 Some(next) if seen < wanted => cursor = next,
                 next => return next,
