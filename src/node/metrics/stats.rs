@@ -405,7 +405,7 @@ pub struct NodeStats {
 #[derive(Clone, Debug, Default)]
 struct Sums {
     totals: WorkerTotals,
-    commands: Vec<CommandUse>,
+    commands: BTreeMap<usize, CommandUse>,
     errors: BTreeMap<String, u64>,
     databases: BTreeMap<u16, DatabaseCounts>,
 }
@@ -516,8 +516,8 @@ impl NodeStats {
         let baseline = self.baseline.locked();
         let none = CommandUse::default();
         let mut all: Vec<CommandUse> = Vec::new();
-        for (id, now) in self.raw_commands().into_iter().enumerate() {
-            let then = baseline.commands.get(id).unwrap_or(&none);
+        for (id, now) in self.raw_commands() {
+            let then = baseline.commands.get(&id).unwrap_or(&none);
             let used = CommandUse {
                 calls: now.calls.saturating_sub(then.calls),
                 nanoseconds: now.nanoseconds.saturating_sub(then.nanoseconds),
@@ -647,7 +647,14 @@ impl NodeStats {
         }
     }
 
-    fn raw_commands(&self) -> Vec<CommandUse> {
+    /// Those that were ever counted, by id.
+    fn raw_commands(&self) -> BTreeMap<usize, CommandUse> {
+        let is_used = |&(id, _): &(usize, &String)| {
+            let mut all = self.all().map(|it| &it.commands[id]);
+            all.any(|it| {
+                it.calls.get() | it.nanoseconds.get() | it.rejected.get() | it.failed.get() != 0
+            })
+        };
         let of_command = |(id, name): (usize, &String)| {
             let mut used = CommandUse {
                 name: name.clone(),
@@ -664,9 +671,14 @@ impl NodeStats {
                     used.latency.add(&Histogram::from_counts(counts));
                 }
             }
-            used
+            (id, used)
         };
-        self.names.iter().enumerate().map(of_command).collect()
+        self.names
+            .iter()
+            .enumerate()
+            .filter(is_used)
+            .map(of_command)
+            .collect()
     }
 
     fn raw_errors(&self) -> BTreeMap<String, u64> {
