@@ -257,6 +257,7 @@ impl Reading {
             let (call, mut spans) = (queue.call(key.command as usize), Default::default());
             let (group, seed) = (&cx.groups[key.place], seed.wrapping_add(position as u64));
             let args = key.args(&call, &mut spans);
+            group.load.count_shared_read(seed);
             let read = group.read_call(args, database, cx.now(), seed, call.caller.proto);
             let run = |_: &_| group.read_up_to(call.command, &read, ELEMENTS_MAX, &mut self.bytes);
             let (keyspace, name) = (

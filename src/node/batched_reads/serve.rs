@@ -159,6 +159,9 @@ impl Read {
             Kind::Aged => group.age_us(key, now, at),
             _ => 0,
         };
+        if kind != Kind::Command {
+            group.load.count_shared_read(seed);
+        }
         let call = group.read_call(args, database, now, seed, proto);
         let read = |_: &_| group.read_up_to(self.command, &call, ELEMENTS_MAX, out);
         let keyspace = group.databases.keyspace(database);

@@ -27,7 +27,7 @@ impl LoadMeter {
         self.writes += writes;
     }
 
-    /// Counts a read that runs without the worker lock. `random` must be uniformly distributed.
+    /// Counts a read whose lookup its keyspace does not count, such as one without the worker lock. `random` must be uniformly distributed.
     #[inline(always)]
     pub(crate) fn count_shared_read(&self, random: u64) {
         if random.is_multiple_of(SHARED_READS_SAMPLED) {
