@@ -103,8 +103,7 @@ fn written(commands: &[OwnedArgs]) -> Vec<u8> {
         let _ = write!(out, "*{}\r\n", args.len());
         for arg in args.from(0) {
             let _ = write!(out, "${}\r\n", arg.len());
-            out.extend_from_slice(arg);
-            out.extend_from_slice(b"\r\n");
+            ringfort_copy::append_line(&mut out, arg);
         }
     }
     out

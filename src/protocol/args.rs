@@ -146,7 +146,8 @@ impl OwnedArgs {
         });
         let spans = moved.collect();
         let mut buf = Vec::with_capacity(end as usize);
-        args.from(0).for_each(|arg| buf.extend_from_slice(arg));
+        args.from(0)
+            .for_each(|arg| ringfort_copy::append(&mut buf, arg));
         Self { buf, spans }
     }
 
@@ -182,7 +183,7 @@ impl OwnedArgs {
                 // Do not double a large buffer just to append a few words.
                 self.buf.reserve_exact(arg.len() + LARGE_BYTES);
             }
-            self.extend_with(|buf| buf.extend_from_slice(arg));
+            self.extend_with(|buf| ringfort_copy::append(buf, arg));
         }
     }
 
@@ -196,7 +197,7 @@ impl OwnedArgs {
             return self.extend(args.from(0));
         };
         let shift = (self.buf.len() as u32).wrapping_sub(first.0);
-        (self.buf).extend_from_slice(&bytes[first.0 as usize..last.1 as usize]);
+        ringfort_copy::append(&mut self.buf, &bytes[first.0 as usize..last.1 as usize]);
         let moved = |it: &Span| (it.0.wrapping_add(shift), it.1.wrapping_add(shift));
         self.spans.extend(spans.iter().map(moved));
     }

@@ -8,6 +8,8 @@ mod part;
 use std::cell::Cell;
 use std::ops::Range;
 
+use ringfort_copy::{append, append_line};
+
 use super::format_double;
 pub use limit::{ReplyLimit, GROWN_FROM_BYTES};
 pub use part::ReplyPart;
@@ -261,12 +263,11 @@ impl<'a> Reply<'a> {
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         if self.is_near_limit(bytes.len()) {
-            let write = |range, out: &mut Vec<u8>| out.extend_from_slice(&bytes[range]);
+            let write = |range, out: &mut Vec<u8>| append(out, &bytes[range]);
             return self.string_near_limit(b'$', b"", bytes.len(), &write);
         }
         self.number_line(b'$', bytes.len() as i64);
-        self.out.extend_from_slice(bytes);
-        self.out.extend_from_slice(b"\r\n");
+        append_line(self.out, bytes);
     }
 
     /// A bulk string of this many bytes. `write` appends a range of it, and is not called for what the reply leaves out.
@@ -389,7 +390,7 @@ impl<'a> Reply<'a> {
 
     /// Appends an already encoded reply.
     pub fn raw(&mut self, bytes: &[u8]) {
-        self.out.extend_from_slice(bytes);
+        append(self.out, bytes);
     }
 
     /// Like [`Reply::raw`], for elements that count against the limits.
@@ -399,7 +400,7 @@ impl<'a> Reply<'a> {
             if self.omits(bytes.len()) {
                 return;
             } else if let Some(part) = &mut self.part {
-                let write = |range, out: &mut Vec<u8>| out.extend_from_slice(&bytes[range]);
+                let write = |range, out: &mut Vec<u8>| append(out, &bytes[range]);
                 return part.pass(self.out, bytes.len(), &write);
             }
         }

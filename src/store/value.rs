@@ -98,7 +98,7 @@ impl<'a> StrRef<'a> {
             StrRef::Split(string) => {
                 (string.pieces(range)).for_each(|(_, piece)| out.extend_from_slice(piece));
             }
-            StrRef::Bytes(bytes) => out.extend_from_slice(&bytes[range]),
+            StrRef::Bytes(bytes) => ringfort_copy::append(out, &bytes[range]),
             StrRef::Int(value) => {
                 out.extend_from_slice(&itoa::Buffer::new().format(*value).as_bytes()[range]);
             }

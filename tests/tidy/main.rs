@@ -16,8 +16,9 @@ use source::{SourceFile, SourceTree};
 
 /// Which packages of this repository each one may use (docs/architecture.md, "The map"). The tests in them may reach further.
 const EDGES: &[(&str, &[&str])] = &[
-    ("protocol", &[]),
-    ("store", &[]),
+    ("copy", &[]),
+    ("protocol", &["copy"]),
+    ("store", &["copy"]),
     ("settings", &[]),
     (
         "import",
@@ -29,7 +30,10 @@ const EDGES: &[(&str, &[&str])] = &[
         "control_plane",
         &["cluster", "controller", "node", "protocol", "settings"],
     ),
-    ("commands", &["cluster", "protocol", "settings", "store"]),
+    (
+        "commands",
+        &["cluster", "copy", "protocol", "settings", "store"],
+    ),
     (
         "search",
         &["cluster", "commands", "protocol", "settings", "store"],
@@ -41,6 +45,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "cluster",
             "commands",
             "controller",
+            "copy",
             "durability",
             "api",
             "protocol",
@@ -67,7 +72,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "settings",
         ],
     ),
-    ("http", &["node", "protocol", "settings"]),
+    ("http", &["copy", "node", "protocol", "settings"]),
     ("backup", &["cluster", "durability", "node", "api", "store"]),
     ("object_store", &["backup", "settings"]),
     (

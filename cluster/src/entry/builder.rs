@@ -259,7 +259,10 @@ unsafe fn put(into: *mut u8, arg: &[u8], readable: usize) {
         return put_some(into, from);
     }
     if !(SLACK_BYTES..=4 * SLACK_BYTES).contains(&len) {
-        return std::ptr::copy_nonoverlapping(from, into, len);
+        return match ringfort_copy::is_long(arg) {
+            true => put_long(into, arg),
+            false => std::ptr::copy_nonoverlapping(from, into, len),
+        };
     }
     put_some(into, from);
     if len > 2 * SLACK_BYTES {
@@ -269,4 +272,14 @@ unsafe fn put(into: *mut u8, arg: &[u8], readable: usize) {
     }
     let last = len - SLACK_BYTES;
     put_some(into.add(last), from.add(last));
+}
+
+/// # Safety
+/// `into` must have room for the argument.
+#[inline(never)]
+unsafe fn put_long(mut into: *mut u8, arg: &[u8]) {
+    for piece in ringfort_copy::pieces(arg, into) {
+        std::ptr::copy_nonoverlapping(piece.as_ptr(), into, piece.len());
+        into = into.add(piece.len());
+    }
 }

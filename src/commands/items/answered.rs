@@ -259,8 +259,7 @@ fn write_value(key: &[u8], (flags, version): (u32, Option<u64>), string: &[u8], 
         out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
     }
     out.extend_from_slice(b"\r\n");
-    out.extend_from_slice(string);
-    out.extend_from_slice(b"\r\n");
+    ringfort_copy::append_line(out, string);
 }
 
 /// Writes the items of a multi-key get, and returns the remaining replies.
@@ -298,8 +297,7 @@ fn write_stats(group: StatsGroup, reply: Frame, node: &ItemNode, out: &mut Vec<u
 }
 
 fn line(out: &mut Vec<u8>, text: &[u8]) {
-    out.extend_from_slice(text);
-    out.extend_from_slice(b"\r\n");
+    ringfort_copy::append_line(out, text);
 }
 
 /// Returns whether the remaining replies of the same request must be suppressed.

@@ -112,8 +112,7 @@ impl Calls<'_> {
     #[inline]
     fn arg(&mut self, arg: &[u8]) {
         self.header(b'$', arg.len());
-        self.calls.extend_from_slice(arg);
-        self.calls.extend_from_slice(b"\r\n");
+        ringfort_copy::append_line(self.calls, arg);
     }
 
     #[inline]

@@ -17,5 +17,5 @@ pub fn take_sized<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
 
 pub fn put_sized(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend((bytes.len() as u32).to_le_bytes());
-    out.extend_from_slice(bytes);
+    ringfort_copy::append(out, bytes);
 }

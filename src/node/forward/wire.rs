@@ -227,7 +227,7 @@ pub fn put_reply(out: &mut Vec<u8>, request: u64, outcome: &ForwardOutcome) {
     match outcome {
         ForwardOutcome::Reply(bytes) => {
             put_reply_head(out, request, bytes.len());
-            out.extend_from_slice(bytes);
+            ringfort_copy::append(out, bytes);
         }
         ForwardOutcome::NotLeader(leader) => {
             put_reply_fields(out, request, 1, leader.unwrap_or(NodeId(0)), 0);
