@@ -101,13 +101,14 @@ impl<'a> Ledger<'a> {
 
     /// If a node holds all shards, another copy of them on a node that is at least as large does
     /// not make the cluster refuse writes any sooner. So a full cluster of three can be repaired.
+    /// Lost replicas count, because the smallest node had them before.
     fn waive_headroom(&mut self, topology: &Topology) {
         let holders = topology.data_groups().take(1);
         let holders = holders.flat_map(|(_, place)| place.replicas.values().map(|it| it.node));
         let holds_all = |node: &NodeId| {
             topology
                 .data_groups()
-                .all(|(_, place)| place.replica_on(*node).is_some())
+                .all(|(_, place)| place.replica_on(*node).is_some() || place.has_lost_on(*node))
         };
         let capacities = holders.filter(holds_all);
         let capacities = capacities.filter_map(|node| self.usage.nodes.get(&node));

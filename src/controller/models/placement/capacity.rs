@@ -221,6 +221,16 @@ fn a_full_cluster_of_three_is_repaired() {
     check_settled(&world);
 }
 
+/// It got its replicas back only up to 90 % of its limit, and the last ones stayed missing for good.
+#[test]
+fn the_smallest_node_of_a_full_cluster_of_three_is_repaired() {
+    let mut world = filled(3, 97, Resource::Memory);
+    limit(&mut world, 2, Resource::Memory, LIMIT - MB);
+    assert!(world.lose_data_of(NodeId(2)));
+    assert_eq!(settle(&mut world), Shortage::default());
+    check_settled(&world);
+}
+
 #[test]
 fn a_cache_evicts_before_a_replica_is_copied() {
     let mut world = filled(5, 99, Resource::Memory);
