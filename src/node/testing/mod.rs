@@ -192,7 +192,7 @@ impl Alone {
         Self::load(dir, durability, &TWO_GROUPS)
     }
 
-    fn load(dir: &Path, durability: &str, more: &[(&str, &str)]) -> Self {
+    pub fn load(dir: &Path, durability: &str, more: &[(&str, &str)]) -> Self {
         let flags = [
             ("dir", dir.to_str().unwrap()),
             ("threads", "2"),

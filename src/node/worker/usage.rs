@@ -60,7 +60,8 @@ impl WorkerUsage {
                 load: local.load.load(cx.now()),
                 ..sizes.clone()
             };
-            usage.bytes += bytes as u64;
+            // As the evictor counts. Otherwise the controller could wait for room that the node has made already.
+            usage.bytes += local.databases.client_bytes() as u64;
             if of_group != GroupUsage::default() {
                 usage.groups.push(GroupUsage { group, ..of_group });
             }
@@ -117,4 +118,30 @@ pub fn node_usage(shared: &Shared, parts: Vec<WorkerUsage>, disk: &DiskReport) -
 pub fn reserve_room(worker: &mut Worker, reservations: Vec<Reservation>) {
     let now = worker.cx.refresh_clock();
     worker.evictor.reserve(reservations, now);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::eviction::driver::has_room;
+    use crate::testing::{settle, Alone, FakeClient};
+
+    /// The report included stored scripts and transaction records. A full node then evicted until a missing replica fitted, and the
+    /// controller still waited for room.
+    #[test]
+    fn the_controller_is_told_what_counts_against_maxmemory() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut alone = Alone::load(dir.path(), "everysec", &[("maxmemory", "64mb")]);
+        let worker = &mut alone.worker;
+        let mut client = FakeClient::of(worker);
+        client.send(worker, &["SET", "k", "v"]);
+        settle(worker);
+        worker.cx.groups[0].databases.set_wall_ahead_ms(1);
+        assert!(has_room(worker, None));
+        let (shared, parts) = (worker.shared.clone(), vec![WorkerUsage::of(worker)]);
+        let usage = node_usage(&shared, parts, &DiskReport::default());
+        assert!(usage.memory_used_bytes > BASE_BYTES);
+        assert_eq!(usage.memory_used_bytes, worker.evictor.used_bytes());
+        alone.stop();
+    }
 }

@@ -71,6 +71,12 @@ pub(super) struct Sizes(Mutex<(Vec<usize>, usize)>);
 impl Databases {
     /// Bytes of all keys, values and tables.
     pub fn bytes(&self) -> usize {
+        let internal = [&self.shares, &self.codes, &self.wall];
+        self.client_bytes() + internal.map(|it| it.bytes()).iter().sum::<usize>()
+    }
+
+    /// The same without the group's own records. Only this counts against `maxmemory`.
+    pub fn client_bytes(&self) -> usize {
         let (sizes, sum) = &mut *self.sizes.0.lock().unwrap_or_else(PoisonError::into_inner);
         sizes.resize(self.count(), 0);
         for (number, keyspace) in self.touched(Observer::Sizes) {
@@ -78,8 +84,7 @@ impl Databases {
             *sum = *sum + bytes - std::mem::replace(&mut sizes[usize::from(number)], bytes);
         }
         debug_assert_eq!(*sum, self.iter().map(Keyspace::bytes).sum::<usize>());
-        let internal = [&self.shares, &self.codes, &self.wall];
-        *sum + internal.map(|it| it.bytes()).iter().sum::<usize>()
+        *sum
     }
 
     /// The databases that were accessed since this observer last asked. `None` means that it must
