@@ -60,6 +60,19 @@ impl<'a> EvictionCandidate<'a> {
         self.keyspace.access.count(self.access(), now)
     }
 
+    /// The two steps that prefetch what the other methods read.
+    #[inline]
+    pub fn prefetch_entry(&self) {
+        self.entry.prefetch_lines();
+    }
+
+    #[inline]
+    pub fn prefetch_value(&self) {
+        if let Some(value) = self.entry.boxed() {
+            prefetch(value);
+        }
+    }
+
     /// Bytes that its removal frees.
     pub fn bytes(&self) -> usize {
         self.keyspace.with_index_share(self.entry.total_bytes())

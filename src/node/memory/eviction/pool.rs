@@ -608,17 +608,18 @@ impl EvictionPool {
         for &(keyspace, clock) in &keyspaces {
             let (first, wanted) = (keys.len(), SAMPLE_KEYS * bytes_of(keyspace) / total);
             let wanted = wanted as usize + 1;
+            // Each key is two cache misses. In separate passes they overlap.
+            let mut sample = Vec::with_capacity(wanted);
             for drawn in (0..wanted).step_by(SAMPLE_KEYS_PER_SEGMENT) {
                 let count = (wanted - drawn).min(SAMPLE_KEYS_PER_SEGMENT);
-                keys.extend(
-                    keyspace
-                        .sample(rng, count, is_volatile)
-                        .map(|it| SampledKey {
-                            key: KeyUse::of(&it, clock),
-                            weight: it.bytes() as f64,
-                        }),
-                );
+                let some = keyspace.sample(rng, count, is_volatile);
+                sample.extend(some.inspect(EvictionCandidate::prefetch_entry));
             }
+            sample.iter().for_each(EvictionCandidate::prefetch_value);
+            keys.extend(sample.iter().map(|it| SampledKey {
+                key: KeyUse::of(it, clock),
+                weight: it.bytes() as f64,
+            }));
             let drawn = &mut keys[first..];
             let drawn_bytes: f64 = drawn.iter().map(|it| it.weight).sum();
             let (candidates, scale) = match is_volatile && !drawn.is_empty() {
