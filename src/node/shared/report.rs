@@ -1,6 +1,7 @@
 //! Collects the figures of all subsystems for INFO, the metrics page and the controller.
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::LazyLock;
 use std::time::Instant;
 
 use ringfort_commands::report::{
@@ -19,11 +20,13 @@ use crate::os::lock::Lock;
 use crate::os::process;
 use crate::reply::pieces::held_reply_bytes;
 
+/// Read once, as in Redis.
+static SYSTEM_MEMORY_BYTES: LazyLock<u64> = LazyLock::new(process::system_memory_bytes);
+
 impl Shared {
-    /// Samples the memory peak and the rates; called about ten times a second.
+    /// Samples the memory peak; called up to ten times a second. A report does so too.
     pub fn measure_memory(&self) {
         self.memory_peak.record(allocator_memory().allocated);
-        self.stats.sample_rates(monotonic_clock().0);
     }
 
     /// Measures write latency and adapts the rate of shard moves to it; called about once a second.
@@ -157,7 +160,7 @@ impl Shared {
             active: memory.active,
             resident: memory.resident,
             rss: process::resident_bytes(),
-            system_total: process::system_memory_bytes(),
+            system_total: *SYSTEM_MEMORY_BYTES,
             scripts: scripts as u64,
             scripts_bytes: scripts_bytes as u64,
             libraries: libraries as u64,

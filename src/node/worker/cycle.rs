@@ -17,7 +17,7 @@ use ringfort_store::{Limits, Timestamp};
 use super::Worker;
 use crate::memory::budgets::enforce;
 use crate::notify;
-use crate::os::clock::measure_wall_clock;
+use crate::os::clock::{measure_wall_clock, monotonic_clock};
 use crate::reply::io::Callback;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
@@ -68,6 +68,9 @@ impl Worker {
                 self.publish_groups(false);
             }
             self.publish_worker();
+            if self.cx.number == 0 {
+                self.shared.measure_memory();
+            }
         }
         if self.cx.clock.cycles.is_multiple_of(SECOND_CYCLES) {
             self.sampler.busy_keys.second();
@@ -366,7 +369,7 @@ impl Worker {
             .caches
             .publish(&self.cx.io.stats.tracking);
         if self.cx.number == 0 {
-            self.shared.measure_memory();
+            self.shared.stats.sample_rates(monotonic_clock().0);
         }
     }
 }
