@@ -13,6 +13,7 @@ mod adopt;
 mod builder;
 mod decode;
 mod mark;
+mod omission;
 mod regroup;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ pub use adopt::{entry_in, laid_out};
 pub use builder::BatchBuilder;
 pub use decode::{Batch, Cursor};
 pub use mark::{mark, mark_of};
+pub use omission::{restore, LoggableArgs, Omission};
 pub use regroup::{ChildGroup, Ownership, RegroupEntry, RegroupStep};
 
 use bincode::{Decode, Encode};
@@ -61,6 +63,11 @@ pub const HEADER_BYTES: usize = 23;
 
 /// The start and end offset of one argument in its entry, in bytes.
 pub type EntrySpan = (u32, u32);
+
+#[inline(always)]
+fn length(&(start, end): &EntrySpan) -> usize {
+    end.saturating_sub(start) as usize
+}
 
 /// The leader's time and random seed, with which every replica applies the entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode)]

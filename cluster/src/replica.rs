@@ -196,6 +196,14 @@ pub fn is_append(message: &Message) -> bool {
     message.msg_type == MessageType::MsgAppend
 }
 
+/// Replaces an append whose entries cannot be used by the empty one that would follow it. A follower that lacks the entries
+/// rejects that, and the leader sends them again at once.
+pub fn skip_entries(message: &mut Message) {
+    if let Some(last) = message.take_entries().last() {
+        (message.index, message.log_term) = (last.index, last.term);
+    }
+}
+
 impl Replica {
     /// Starts a replica from its persisted state. It is a follower until it is elected. In a group with one voter,
     /// [`campaign`](Self::campaign) makes it the leader immediately.

@@ -1,10 +1,16 @@
-//! Copies long values at the same speed whatever their alignment.
+//! Says which values are shared instead of copied, and copies the others at the same speed whatever their alignment.
 //!
 //! glibc copies more than 2 KiB with `rep movsb`. On AMD EPYC, that is up to 20 times slower if the destination lies 1 to 31 bytes past the
 //! source within a page, which any short header before a value causes. Such a copy is made in pieces for which glibc uses vector registers.
 
 use std::ops::Range;
 use std::slice::Chunks;
+
+/// A longer value ends its log entry, which gets a buffer of its own on every replica. The store keeps that buffer, and replies are sent
+/// from it (docs/design/values.md, "Copies of a value").
+pub const COPIED_BYTES_MAX: usize = 32 << 10;
+/// The buffer of an entry with such a value is at most this much longer than the entry. Memory accounting relies on it.
+pub const SLACK_BYTES_MAX: usize = 512;
 
 const PIECE_BYTES: usize = 2 << 10;
 const PAGE_BYTES: usize = 4 << 10;

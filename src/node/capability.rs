@@ -50,6 +50,8 @@ impl Capability {
     /// RF.HASGROUP.
     pub const CHECKED_STREAM_READS: Self =
         Self::since(ringfort_commands::streams::CHECKED_READS_SINCE);
+    /// A follower restores the commands that it has forwarded to an entry that comes without them.
+    pub const ABRIDGED_ENTRIES: Self = Self::since(12);
 
     /// Replicas can prove that keys have not changed, for any read. A forwarded command says whether it follows others.
     pub const ORDERED_RUNS: Self = Self::since(internal::staged::RUNS_SINCE);

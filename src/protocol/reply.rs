@@ -8,7 +8,8 @@ mod part;
 use std::cell::Cell;
 use std::ops::Range;
 
-use ringfort_copy::{append, append_line};
+use bytes::Bytes;
+use ringfort_copy::{append, append_line, COPIED_BYTES_MAX};
 
 use super::format_double;
 pub use limit::{ReplyLimit, GROWN_FROM_BYTES};
@@ -39,6 +40,8 @@ pub struct Reply<'a> {
     end_max: usize,
     /// Set if only a part of the reply is kept.
     part: Option<&'a mut ReplyPart>,
+    /// See [`Reply::with_tail`].
+    tail: Option<&'a mut Option<Bytes>>,
     /// See [`Reply::work`].
     work: Cell<usize>,
 }
@@ -73,6 +76,7 @@ impl<'a> Reply<'a> {
             bound: limit::Bound::NONE,
             end_max: usize::MAX,
             part: None,
+            tail: None,
             work: Cell::new(0),
         }
     }
@@ -88,6 +92,12 @@ impl<'a> Reply<'a> {
             end_max: self.end_max.min(cut_at),
             ..self
         }
+    }
+
+    /// Lets the reply end in a string that is not copied. If `tail` is set afterwards, it and CRLF must be sent after the output.
+    #[inline]
+    pub fn with_tail(self, tail: Option<&'a mut Option<Bytes>>) -> Self {
+        Self { tail, ..self }
     }
 
     /// Limits only what [`Reply::expect`] accepts. This is for writes: once one has changed
@@ -268,6 +278,19 @@ impl<'a> Reply<'a> {
         }
         self.number_line(b'$', bytes.len() as i64);
         append_line(self.out, bytes);
+    }
+
+    /// A bulk string after which nothing is written or rewound. `shared` returns the same bytes, if they can outlive the command.
+    #[inline]
+    pub fn last_bulk(&mut self, bytes: &[u8], shared: impl FnOnce() -> Option<Bytes>) {
+        let is_wanted = bytes.len() > COPIED_BYTES_MAX && !self.is_near_limit(bytes.len());
+        if let Some(tail) = self.tail.as_deref_mut().filter(|_| is_wanted) {
+            *tail = shared();
+            if tail.is_some() {
+                return self.number_line(b'$', bytes.len() as i64);
+            }
+        }
+        self.bulk(bytes);
     }
 
     /// A bulk string of this many bytes. `write` appends a range of it, and is not called for what the reply leaves out.

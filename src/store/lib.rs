@@ -107,7 +107,7 @@ pub use vectors::{
     VectorForm, VectorGraph, VectorSet, VECTOR_DIMENSION_MAX,
 };
 pub use word::word;
-pub use zero_copy::zero_copy_scope;
+pub use zero_copy::{zero_copy_scope, ZeroCopyString};
 pub use zset::{
     BadZSet, LexBound, LexRange, Pairs, ScoreBound, ScoreRange, Updated, ZSet, ZSetView,
 };

@@ -8,7 +8,7 @@ use std::collections::btree_map::Entry;
 use bytes::Bytes;
 
 use super::value::{StrRef, ValueRef};
-use super::{Databases, Deadline, Timestamp, Value};
+use super::{Databases, Deadline, Timestamp};
 
 /// Identifies a transaction. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -236,7 +236,7 @@ impl Databases {
     pub fn put_prepared(&mut self, id: TransactionId, PreparedRecord(bytes): PreparedRecord) {
         match bytes.len() > LARGE_BYTES {
             true => {
-                let value = Value::ZeroCopy(Box::new(bytes.into()));
+                let value = crate::zero_copy::owned_string(bytes);
                 self.shares.set(&id.0, value, Deadline::None, ANY_TIME);
             }
             false => self

@@ -4,14 +4,12 @@ use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::compressed::{Compressed, CompressedRef};
 use super::container::Container;
 use super::entry::split::SplitRef;
 use super::json::Json;
 use super::memory::allocation_bytes;
-use super::{Array, Bloom, Hash, List, Set, Stream, VectorSet, ZSet};
+use super::{Array, Bloom, Hash, List, Set, Stream, VectorSet, ZSet, ZeroCopyString};
 
 /// An owned value.
 #[derive(Clone, Debug)]
@@ -29,9 +27,8 @@ pub enum Value {
     Bloom(Bloom),
     /// A value that a cross-group command also references. It is copied on write ([`Value::own`]).
     Shared(Arc<Value>),
-    /// A large string that is a slice of the log entry that wrote it. Boxed, because every container pays for this
-    /// enum's size.
-    ZeroCopy(Box<Bytes>),
+    /// A long string that has not been edited. Boxed, because every container pays for this enum's size.
+    ZeroCopy(Box<ZeroCopyString>),
     /// A string that stays compressed until a command edits it.
     Compressed(Compressed),
 }
@@ -208,13 +205,16 @@ impl Value {
             Value::Shared(shared) => Arc::try_unwrap(shared),
             value => Ok(value),
         };
-        *self = match &value {
-            Ok(Value::ZeroCopy(bytes)) => copy_with_room(bytes),
+        *self = match value {
+            Ok(Value::ZeroCopy(bytes)) if bytes.len() > COPIED_AGAIN_BYTES_MAX => {
+                copy_with_room(&bytes)
+            }
+            Ok(Value::ZeroCopy(bytes)) => Value::Str(bytes.into_vec()),
             Err(shared) => match shared.as_value_ref() {
                 ValueRef::Str(StrRef::Bytes(bytes)) => copy_with_room(bytes),
                 other => other.to_value(),
             },
-            Ok(_) => value.expect("just seen"),
+            Ok(value) => value,
         };
     }
 
@@ -233,7 +233,7 @@ impl Value {
         }
         let owned = of_container!(Value, self, container => container.heap_bytes(),
             Value::Str(bytes) => allocation_bytes(bytes.capacity()),
-            Value::ZeroCopy(bytes) => BYTES_BOX + allocation_bytes(bytes.len()),
+            Value::ZeroCopy(bytes) => bytes.total_bytes(),
             Value::Compressed(string) => allocation_bytes(string.as_compressed_ref().as_bytes().len()),
             Value::Shared(_) => 0,
         );
@@ -241,8 +241,8 @@ impl Value {
     }
 }
 
-const BYTES_BOX: usize = allocation_bytes(std::mem::size_of::<Bytes>());
-
+/// Copying a string of this size again when it grows takes about a millisecond.
+const COPIED_AGAIN_BYTES_MAX: usize = 2 << 20;
 /// The maximum spare capacity of a large string that was copied on write.
 const ROOM_BYTES: usize = 1 << 20;
 /// A longer string is shared rather than copied.
@@ -272,7 +272,10 @@ impl Value {
         }
         let is_string = matches!(self.as_value_ref(), ValueRef::Str(_));
         let is_copied_at_once = match is_string {
-            true => matches!(self, Value::Shared(_) | Value::ZeroCopy(_)),
+            true => match &*self {
+                Value::ZeroCopy(bytes) => bytes.len() > LARGE_STRING_BYTES,
+                other => matches!(other, Value::Shared(_)),
+            },
             false => self.is_large(),
         };
         is_copied_at_once.then(|| self.clone())

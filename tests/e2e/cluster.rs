@@ -9,6 +9,7 @@ mod failover;
 mod functions;
 mod large_replies;
 mod local_reads;
+mod long_values;
 mod new_addresses;
 mod new_cluster;
 mod nodes_down;

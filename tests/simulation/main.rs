@@ -64,6 +64,7 @@ const MUST_HAPPEN: &[&str] = &[
     "expiries seen",
     "fast-path writes",
     "uploads assembled",
+    "entries restored",
     "reads held",
     "replies sent in parts",
     "commands without keys in MULTI",

@@ -65,6 +65,7 @@ const EDGES: &[(&str, &[&str])] = &[
         &[
             "cluster",
             "control-plane",
+            "copy",
             "psync",
             "node",
             "protocol",

@@ -5,7 +5,9 @@ use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::{BatchBuilder, EntryError, EntrySpan, Header, Stamp, ENTRY_BYTES_MAX, HEADER_BYTES};
+use super::{
+    length, BatchBuilder, EntryError, EntrySpan, Header, Stamp, ENTRY_BYTES_MAX, HEADER_BYTES,
+};
 use crate::codec;
 
 /// A shorter argument is copied.
@@ -73,10 +75,6 @@ fn longest_run(from: &[u8], spans: &[EntrySpan]) -> Range<usize> {
 fn follows(from: &[u8], before: &EntrySpan, span: &EntrySpan) -> bool {
     let (number, bytes) = number(length(span));
     from.get(before.1 as usize..span.0 as usize) == Some(&number[..bytes])
-}
-
-fn length(&(start, end): &EntrySpan) -> usize {
-    end.saturating_sub(start) as usize
 }
 
 /// Computes the arguments' spans in a single-command entry from their lengths. Returns the length of the entry.
@@ -151,6 +149,7 @@ impl BatchBuilder {
         let begin = start - around.before.len();
         from.truncate(end);
         from.extend_from_slice(&around.behind);
+        from.shrink_to_fit();
         from[begin..start].copy_from_slice(&around.before);
         let mut buf = BytesMut::from(Bytes::from(from));
         buf.advance(begin - HEADER_BYTES);
@@ -172,7 +171,7 @@ fn put_number(out: &mut Vec<u8>, value: usize) {
     out.extend_from_slice(&bytes[..len]);
 }
 
-fn number_bytes(value: usize) -> usize {
+pub(super) fn number_bytes(value: usize) -> usize {
     number(value).1
 }
 
@@ -201,7 +200,7 @@ pub fn laid_out<'a>(
     for arg in args {
         put_number(&mut out, arg.len());
         let start = out.len() as u32;
-        out.extend_from_slice(arg);
+        ringfort_copy::append(&mut out, arg);
         spans.push((start, out.len() as u32));
     }
     (out, spans)

@@ -1,8 +1,9 @@
 //! Collects the commands of one turn into the bytes of a log entry. The hot path of every write.
 
-use super::{EntryError, EntrySpan, Header, Stamp, ENTRY_BYTES_MAX, HEADER_BYTES};
+use super::{length, EntryError, EntrySpan, Header, Stamp, ENTRY_BYTES_MAX, HEADER_BYTES};
 use crate::codec;
 use bytes::{Bytes, BytesMut};
+use ringfort_copy::{COPIED_BYTES_MAX, SLACK_BYTES_MAX};
 
 /// Entries are allocated from a block of at least this size: from its start if all earlier entries have been dropped,
 /// and otherwise after the last one.
@@ -21,6 +22,10 @@ pub struct BatchBuilder {
     commands: u32,
     /// The size of the block from which the last entry was allocated, or of the next one after a large entry.
     block_bytes: u32,
+    /// The commands with a long value. If there is one, `buf` is an allocation of its own, which the store may keep.
+    long_commands: u32,
+    /// The size to reserve for the next entry with a long value, if the last one had several.
+    expected_long_bytes: u32,
 }
 
 impl BatchBuilder {
@@ -54,6 +59,9 @@ impl BatchBuilder {
         if room_bytes > ENTRY_BYTES_MAX - self.bytes().max(HEADER_BYTES) {
             return Err(EntryError::TooLarge);
         }
+        if room_bytes > COPIED_BYTES_MAX {
+            self.prepare_for_long(spans, room_bytes);
+        }
         if self.buf.is_empty() {
             self.start(room_bytes);
         }
@@ -64,7 +72,7 @@ impl BatchBuilder {
         let entry = begin as usize - before;
         // SAFETY: `room_bytes` are reserved, and were computed from the same spans; no argument is
         // longer than its span, since an invalid span makes the slice below panic.
-        let length = unsafe {
+        let bytes = unsafe {
             let mut at = put_varint(begin, usize::from(database));
             at = put_varint(at, spans.len());
             for (&(start, end), place) in spans.iter().zip(places.spare_capacity_mut()) {
@@ -77,14 +85,37 @@ impl BatchBuilder {
             }
             at.offset_from(begin) as usize
         };
-        debug_assert!(length + SLACK_BYTES <= room_bytes);
+        debug_assert!(bytes + SLACK_BYTES <= room_bytes);
         // SAFETY: these bytes and spans after the old ends were just written.
         unsafe {
-            self.buf.set_len(before + length);
+            self.buf.set_len(before + bytes);
             places.set_len(places.len() + spans.len());
         }
         self.commands += 1;
-        Ok(length)
+        Ok(bytes)
+    }
+
+    /// Moves the entry to a buffer of its own if this is its first command with a long value.
+    #[inline(never)]
+    fn prepare_for_long(&mut self, spans: &[EntrySpan], room_bytes: usize) {
+        if spans.iter().all(|it| length(it) <= COPIED_BYTES_MAX) {
+            return;
+        }
+        self.long_commands += 1;
+        if self.long_commands == 1 {
+            let bytes = self.buf.len().max(HEADER_BYTES) + room_bytes;
+            let mut own = BytesMut::with_capacity(bytes.max(self.expected_long_bytes as usize));
+            own.extend_from_slice(&self.buf);
+            own.resize(own.len().max(HEADER_BYTES), 0);
+            self.buf = own;
+        }
+    }
+
+    /// Whether the entry has a value that replicas need not copy, provided that little else follows it.
+    #[inline]
+    #[must_use]
+    pub fn has_long_value(&self) -> bool {
+        self.long_commands > 0
     }
 
     /// Takes over a buffer that already contains the first command, preceded by room for the header.
@@ -136,6 +167,9 @@ impl BatchBuilder {
     /// Forgets the commands collected so far.
     #[inline]
     pub fn clear(&mut self) {
+        if self.has_long_value() {
+            *self = Self::new();
+        }
         self.buf.clear();
         self.commands = 0;
     }
@@ -168,15 +202,25 @@ impl BatchBuilder {
         };
         let written = codec::encode_into_slice(&header, &mut self.buf[..HEADER_BYTES]);
         assert_eq!(written, Ok(HEADER_BYTES), "the header has one length");
+        if self.has_long_value() {
+            return self.finish_long();
+        }
         self.block_bytes = u32::try_from(self.buf.capacity()).unwrap_or(0);
         let entry = self.buf.split().freeze();
         if entry.len() > REUSED_ENTRY_BYTES_MAX {
-            let expected = Some(entry.len() + entry.len() / 8);
-            let expected =
-                expected.filter(|it| header.commands > 1 && *it <= EXPECTED_ENTRY_BYTES_MAX);
-            (self.buf, self.block_bytes) = (BytesMut::new(), expected.unwrap_or(0) as u32);
+            self.buf = BytesMut::new();
+            self.block_bytes = expected_bytes(entry.len(), header.commands);
         }
         entry
+    }
+
+    #[inline(never)]
+    fn finish_long(&mut self) -> Bytes {
+        let built = std::mem::take(self);
+        let mut entry = Vec::from(built.buf);
+        self.expected_long_bytes = expected_bytes(entry.len(), built.long_commands);
+        entry.shrink_to(entry.len() + SLACK_BYTES_MAX);
+        entry.into()
     }
 
     /// Makes room for the header; it is written when the stamp is known.
@@ -198,6 +242,15 @@ impl BatchBuilder {
     }
 }
 
+/// How much to reserve after a large entry with this many commands.
+fn expected_bytes(entry_bytes: usize, commands: u32) -> u32 {
+    let bytes = entry_bytes + entry_bytes / 8;
+    match commands > 1 && bytes <= EXPECTED_ENTRY_BYTES_MAX {
+        true => bytes as u32,
+        false => 0,
+    }
+}
+
 /// The longest LEB128 number that a command holds: a length of 32 bits.
 const VARINT_BYTES_MAX: usize = 5;
 
@@ -208,7 +261,6 @@ const SLACK_BYTES: usize = 16;
 #[inline(always)]
 fn room_bytes(spans: &[EntrySpan]) -> usize {
     let numbers = (spans.len() + 2) * VARINT_BYTES_MAX;
-    let length = |&(start, end): &EntrySpan| end.saturating_sub(start) as usize;
     let bytes: usize = spans.iter().map(length).sum();
     bytes + numbers + SLACK_BYTES
 }

@@ -9,6 +9,9 @@
 //!          Effects   length varint | bytes
 //! ```
 //!
+//! An Append with one entry may be preceded by `0x41 | count varint | count x ( offset | length | request )`, all varints. These
+//! [omissions](Omission) are then missing from the entry's bytes.
+//!
 //! A Beat record is a ping or a pong between two workers, and belongs to no group.
 //!
 //! A Patient record has no fields. It ends a frame whose responses may be delayed for batching.
@@ -35,7 +38,7 @@ use super::read_lease::READ_LEASE;
 use super::support::Beat;
 use super::Message;
 use crate::codec::CodecError;
-use crate::entry::ENTRY_BYTES_MAX;
+use crate::entry::{Omission, ENTRY_BYTES_MAX};
 use crate::types::{Epoch, GroupId, Index, ReplicaId};
 use bytes::Bytes;
 use raft::eraftpb::MessageType;
@@ -50,7 +53,7 @@ pub const FRAME_BYTES_MAX: usize = ENTRY_BYTES_MAX + FRAME_BYTES_SOFT;
 pub const FRAME_BYTES_SOFT: usize = 1024 * 1024;
 
 /// The transport reads a frame of more than this many bytes into an allocation of its own, which an entry may keep.
-pub const SHARED_FRAME_BYTES_MAX: usize = 32 * 1024;
+pub const SHARED_FRAME_BYTES_MAX: usize = ringfort_copy::COPIED_BYTES_MAX;
 
 /// The maximum number of entries in one message. The sender never has to split a message: `raft` limits messages by
 /// bytes, which allows fewer entries than this.
@@ -75,6 +78,8 @@ pub struct Envelope {
 pub enum Packet {
     /// A message from replica to replica.
     Message(Envelope, Message),
+    /// An append with one entry, which the receiver has to [restore](crate::entry::restore). Requires semantics version 12.
+    Abridged(Envelope, Message, Vec<Omission>),
     /// Notifies another node that a replica has been permanently removed (invariant 7).
     Gone { group: GroupId, replica: ReplicaId },
     /// A message from worker to worker. Requires semantics version 8.
@@ -145,6 +150,8 @@ const CONTEXT_FLAG: u8 = 0x20;
 const READERS_FLAG: u8 = REJECT_FLAG;
 const PONG_FLAG: u8 = CONTEXT_FLAG;
 const KIND_MASK: u8 = 0x0F;
+/// Takes the place of a kind.
+const OMISSIONS: u8 = 0x41;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {

@@ -13,7 +13,11 @@ pub fn get(keyspace: &Keyspace, call: &Call, reply: &mut Reply) -> CommandResult
     if let Some(string @ (StrRef::Bytes(_) | StrRef::Split(_))) = value {
         reply.expect_bytes(string.len())?;
     }
-    write(value, reply);
+    let shared = || keyspace.zero_copy_bytes(call.arg(1), call.now).cloned();
+    match value {
+        Some(StrRef::Bytes(bytes)) => reply.last_bulk(bytes, shared),
+        value => write(value, reply),
+    }
     Ok(())
 }
 

@@ -4,6 +4,7 @@
 use ringfort_cluster::Outputs;
 
 use super::rounds::Rounds;
+use crate::group::omissions::Arrival;
 
 #[derive(Default)]
 pub struct WorkerTurn {
@@ -25,6 +26,8 @@ pub struct WorkerTurn {
     /// Those that the last turn had no room for. They go first in the next one.
     pub put_off: Vec<usize>,
     pub rounds: Rounds,
+    /// The forwarded command that is being run, if its sender keeps it for its own log.
+    pub arrival: Option<Arrival>,
     /// A reusable buffer for a replica's outputs.
     pub outputs: Outputs,
     /// Invalidation messages are due soon.

@@ -4,9 +4,10 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use ringfort_cluster::MapVersion;
 use ringfort_commands::{Flags, Registered, Session};
-use ringfort_protocol::{Args, OwnedArgs};
+use ringfort_protocol::{Args, OwnedArgs, Reply};
 use ringfort_settings::LiveView;
 use ringfort_store::{with_shared_lookups, Rng, Timestamp};
 
@@ -75,6 +76,8 @@ pub struct Requester<'a> {
     pub slice: &'a mut Slice,
     /// Its replies.
     pub out: &'a mut Vec<u8>,
+    /// The string that ends the last of them, if that was not copied. No further read runs then.
+    pub tail: Option<Bytes>,
 }
 
 impl ReadView<'_> {
@@ -128,14 +131,15 @@ impl ReadView<'_> {
         thread: &mut ReadingThread,
     ) -> usize {
         let monotonic = thread.clock.bound();
-        let (out, client) = (&mut *requester.out, requester.client);
+        let (out, tail, client) = (&mut *requester.out, &mut requester.tail, requester.client);
         path.each_simple(requester.session, part, 0, |at, prepared, invocation| {
             let (command, args) = (invocation.command, invocation.args);
             let database = invocation.database;
             if let Some(later) = part.requests.get(at + ENTRIES_AHEAD) {
                 self.prefetch_entry(database, &later.prepared);
             }
-            if !command.reads_named_keys || command.is_gated || out.len() > REPLIES_BYTES_MAX {
+            let is_full = out.len() > REPLIES_BYTES_MAX || tail.is_some();
+            if !command.reads_named_keys || command.is_gated || is_full {
                 return false;
             }
             let (group, hash) = (self.group_of(prepared), prepared.hash);
@@ -153,7 +157,8 @@ impl ReadView<'_> {
             let mark = out.len();
             let keyspace = group.databases.keyspace(database);
             let is_answered = keyspace.with_known_hash(name, hash, || {
-                group.read_up_to(command, &call, ELEMENTS_AT_ONCE, out)
+                let reply = Reply::new(out, call.proto).up_to(ELEMENTS_AT_ONCE);
+                group.read_into(command, &call, reply.with_tail(Some(&mut *tail)))
             });
             if !is_answered {
                 return false;
@@ -161,7 +166,11 @@ impl ReadView<'_> {
             group.load.count_shared_read(seed);
             let reply = &out[mark..];
             let is_error = reply.first() == Some(&b'-');
-            if !is_error && is_timed_with_next(part, at, reply) && thread.count_untimed(command) {
+            if !is_error
+                && tail.is_none()
+                && is_timed_with_next(part, at, reply)
+                && thread.count_untimed(command)
+            {
                 return true;
             }
             if let Some(ticks) = thread.count(command, is_error) {

@@ -6,7 +6,6 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::peer::{Payload, SendError};
-use crate::reply::pieces::ReplyPieces;
 
 /// A frame is closed before it exceeds this size. A larger record gets a frame of its own.
 const FRAME_BYTES_SOFT: usize = 1 << 20;
@@ -49,11 +48,9 @@ impl Frames {
         }
     }
 
-    /// Adds `head` and a reply as a frame of their own, without copying the reply.
-    pub fn add_shared(&mut self, head: Vec<u8>, reply: ReplyPieces) {
+    /// Adds commands or replies as a frame of their own, without copying them.
+    pub fn add_shared(&mut self, frame: Vec<Bytes>) {
         self.close(FrameKind::Commands);
-        let mut frame = reply.into_pieces();
-        frame.insert(0, head.into());
         self.push_full(frame);
     }
 
@@ -124,13 +121,15 @@ mod tests {
 
     use super::*;
     use crate::reply::pieces::tests::large_string;
+    use crate::reply::pieces::ReplyPieces;
 
     #[test]
     fn shared_replies_keep_their_order_and_count_once() {
         let (mut frames, reply) = (Frames::default(), large_string("frames"));
         frames.add(FrameKind::Commands, 1, |frame| frame.push(0));
         for number in 1..=100 {
-            frames.add_shared(vec![number], ReplyPieces::copy_of(&reply));
+            let pieces = ReplyPieces::copy_of(&reply).into_pieces();
+            frames.add_shared([vec![vec![number].into()], pieces].concat());
         }
         assert_eq!(frames.bytes(), 101 + reply.len());
         let sent = RefCell::new(Vec::new());

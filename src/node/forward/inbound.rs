@@ -5,13 +5,14 @@ use ringfort_cluster::{codec, Epoch, GroupId, MapVersion};
 use ringfort_commands::internal::sessions::ONCE;
 use ringfort_commands::transactions::items::can_run;
 use ringfort_commands::Spread;
-use ringfort_protocol::OwnedArgs;
+use ringfort_protocol::Args;
 
 use super::wire::{put_map_version, put_slow, ForwardOutcome, ForwardedCommand, RECORD_HEAD_BYTES};
 use super::{ForwardHost, LinkContext};
 use crate::peer::PeerWorker;
 use crate::reply::io::Forwarded;
 use crate::reply::pieces::WaitingReply;
+use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
 use crate::request::target::{ReplyTo, Waiter};
 
@@ -20,12 +21,13 @@ const INVALID: &str =
 
 /// Returns the command if it may run on this node. Otherwise answers it. `map_version` is that of
 /// the map by which it was routed.
-pub fn accept(
+pub fn accept<'a>(
     worker: &mut impl ForwardHost,
     from: PeerWorker,
-    ForwardedCommand { head, args }: ForwardedCommand,
+    command: &'a ForwardedCommand,
     map_version: MapVersion,
-) -> Option<Forwarded> {
+) -> Option<(Invocation<'a>, ReplyTo)> {
+    let (head, args) = (&command.head, command.args());
     let (forwarding, links) = worker.forwarding();
     let (cx, origins) = (links.cx, &mut forwarding.origins);
     let target = ReplyTo {
@@ -43,14 +45,14 @@ pub fn accept(
         untouched: head.untouched,
         author: 0,
     };
-    let is_valid = |line: &CommandLine<OwnedArgs>| {
+    let is_valid = |line: &CommandLine<Args>| {
         let (command, args) = (line.command, &line.args);
         (cx.reader.map.knows(head.group)
             || map_version > cx.reader.map.version() && !RESERVED_IDS.contains(&head.group.0))
             && usize::from(head.database) < cx.databases()
             && command.runs_on_groups
             && command.command.name != ONCE
-            && can_run(command.command, &args.as_args(), cx.databases())
+            && can_run(command.command, args, cx.databases())
     };
     let Some(line) = CommandLine::resolve(args).filter(is_valid) else {
         cx.complete_error(target, INVALID);
@@ -71,12 +73,7 @@ pub fn accept(
         refuse(worker, target, head.group);
         return None;
     }
-    Some(Forwarded {
-        group: head.group,
-        database: head.database,
-        target,
-        line,
-    })
+    Some((Invocation::for_reply(&target, line, head.database), target))
 }
 
 /// Runs a command that another worker of this node has accepted, unless its group has split or

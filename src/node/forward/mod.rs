@@ -22,6 +22,7 @@ use std::collections::BTreeMap;
 
 use ringfort_cluster::{Epoch, GroupId, Monotonic, NodeId, ReplicaId};
 use ringfort_commands::for_each_key;
+use ringfort_copy::COPIED_BYTES_MAX;
 use ringfort_protocol::OwnedArgs;
 
 use crate::capability::Capability;
@@ -30,11 +31,12 @@ use crate::membership::lease::Need;
 use crate::membership::Passage;
 use crate::metrics::paths::Path;
 use crate::metrics::slowlog::TimedCommand;
+use crate::os::large_size;
 use crate::reply::io::Forwarded;
 use crate::reply::pieces::WaitingReply;
 use crate::request::identity::group_of_request;
 use crate::request::invocation::Invocation;
-use crate::request::line::CommandLine;
+use crate::request::line::{CommandLine, KeptArgs};
 use crate::request::target::{ReplyTo, Waiter};
 use crate::state::execution::Occupancy;
 use misrouted::{is_misrouted, SPLIT_APART};
@@ -43,7 +45,8 @@ pub use retry::Forwarding;
 use retry::{ForwardAction, ForwardView, Released};
 use unblock::{answer_blocked, UnblockReason, WaiterId};
 use wire::{
-    command_bytes, put_command, put_map_version, put_probe, put_unblock, ForwardOutcome, Head,
+    command_bytes, command_pieces, put_command, put_map_version, put_probe, put_unblock,
+    ForwardOutcome, Head, RECORD_HEAD_BYTES,
 };
 
 /// What forwarding needs from the worker.
@@ -347,6 +350,8 @@ fn on_reply(worker: &mut impl ForwardHost, request: u64, reply: &[u8]) {
     let (forwarding, links) = worker.forwarding();
     if let Some(command) = forwarding.on_reply(request, reply, &links) {
         answer(worker, &command, reply);
+        let (forwarding, links) = worker.forwarding();
+        forwarding.keep_for_entry(request, command, &links);
     }
     run_actions(worker);
     worker.cx_mut().flush_wanted = true;
@@ -425,10 +430,19 @@ fn send(worker: &mut impl ForwardHost, to: NodeId, request: u64) {
     let (args, target) = (sent.args.as_args(), sent.target);
     head.report_from = cx.io.report_from(&target);
     head.is_first &= cx.has(Capability::ORDERED_RUNS);
-    peers.push_forward(to, command_bytes(&args), |frame| {
-        put_map_version(frame, &cx.reader.map);
-        put_command(frame, &head, &args);
-    });
+    let copied_bytes_max = large_size(COPIED_BYTES_MAX);
+    match &sent.args {
+        KeptArgs::Loggable(kept) if args.from(0).any(|it| it.len() > copied_bytes_max) => {
+            let mut start = Vec::with_capacity(2 * RECORD_HEAD_BYTES);
+            put_map_version(&mut start, &cx.reader.map);
+            let frame = command_pieces(start, &head, kept.parts(), copied_bytes_max);
+            peers.push_shared_forward(to, frame);
+        }
+        _ => peers.push_forward(to, command_bytes(&args), |frame| {
+            put_map_version(frame, &cx.reader.map);
+            put_command(frame, &head, &args);
+        }),
+    }
     if target.author != 0 {
         worker.task(target.worker, move |there| {
             there.note_own_request(request, target.author);
@@ -446,7 +460,7 @@ fn send_own(worker: &mut impl ForwardHost, to: Option<NodeId>, head: &Head, args
                 waiter: Waiter::Settlement(head.request),
                 ..ReplyTo::NOBODY
             },
-            line: CommandLine::of(args),
+            line: CommandLine::of(args).into(),
         };
         return worker.run_held(&command);
     };

@@ -5,9 +5,11 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use fragile::Fragile;
+use ringfort_cluster::entry::Omission;
 use ringfort_cluster::replica::wire::{FrameBuilder, WireError};
 use ringfort_cluster::replica::{LeaseMessage, Message, MessageType};
 use ringfort_cluster::{Epoch, GroupId, Index, NodeId, ReplicaId};
+use ringfort_copy::{COPIED_BYTES_MAX, SLACK_BYTES_MAX};
 
 use super::frames::{FrameKind, Frames};
 use super::large_appends::LargeAppends;
@@ -214,7 +216,7 @@ impl PeerOutbox {
         &mut self,
         node: NodeId,
         (group, epoch): (GroupId, Epoch),
-        message: &Message,
+        (message, omissions): (&Message, &[Omission]),
         is_awaited: bool,
     ) -> bool {
         if !self.is_up(node, Channel::Raft) {
@@ -229,10 +231,13 @@ impl PeerOutbox {
             to.is_urgent |= !to.raft.is_empty();
             return to.large.add((group, epoch), message, self.link_bytes_max);
         }
-        let push = |frame: &mut FrameBuilder| match is_awaited {
-            true => frame.push(group, epoch, message),
-            false => frame.push_deferrable(group, epoch, message),
-        };
+        // A follower keeps a long entry in its receive buffer if the frame has little else.
+        let entry_bytes: usize = message.entries.iter().map(|it| it.data.len()).sum();
+        let is_long = entry_bytes > COPIED_BYTES_MAX;
+        if is_long && omissions.is_empty() && to.raft.bytes() > SLACK_BYTES_MAX / 2 {
+            self.send_raft(at);
+        }
+        let push = |frame: &mut FrameBuilder| frame.push_abridged(group, epoch, message, omissions);
         let mut pushed = push(&mut self.nodes[at].raft);
         if pushed == Err(WireError::Full) {
             self.send_raft(at);
@@ -245,14 +250,18 @@ impl PeerOutbox {
             _ => is_commit,
         };
         let to = &mut self.nodes[at];
+        if is_awaited {
+            to.raft.await_answers();
+        }
         to.has_commit |= is_commit;
-        to.is_urgent |= !may_be_kept || to.is_waiting || to.raft.bytes() >= KEPT_BYTES_MAX;
+        to.is_urgent |=
+            !may_be_kept || is_long || to.is_waiting || to.raft.bytes() >= KEPT_BYTES_MAX;
         to.has_entries |= !message.entries.is_empty();
         // A helper thread cannot send a full frame; Raft retransmits what is dropped.
         if let (Err(error), Some(_)) = (&pushed, self.links()) {
             tracing::error!("{}: {error}", group.name());
         }
-        if self.nodes[at].raft.is_large() {
+        if is_long && omissions.is_empty() || self.nodes[at].raft.is_large() {
             self.send_raft(at);
         }
         pushed.is_ok()
@@ -352,7 +361,18 @@ impl PeerOutbox {
         }
         let mut head = Vec::with_capacity(RECORD_HEAD_BYTES);
         put_reply_head(&mut head, request, reply.bytes());
-        frames.add_shared(head, reply);
+        let mut frame = reply.into_pieces();
+        frame.insert(0, head.into());
+        frames.add_shared(frame);
+    }
+
+    /// Like [`PeerOutbox::push_forward`], for a command whose buffers stay shared until the link has sent them.
+    pub fn push_shared_forward(&mut self, node: NodeId, frame: Vec<Bytes>) {
+        let to = self.check_link(node);
+        match to.has_link {
+            true => to.frames.add_shared(frame),
+            false => self.lost.push(node),
+        }
     }
 
     /// Adds a forwarded command of at most `bytes`, written by `put`. [`PeerOutbox::flush`] reports

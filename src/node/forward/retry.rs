@@ -14,6 +14,7 @@ mod busy;
 mod doubt;
 mod held;
 mod hints;
+mod omissions;
 mod outcomes;
 mod queues;
 mod reads;
@@ -42,6 +43,7 @@ use crate::reply::io::Forwarded;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 pub use held::Held;
+pub use omissions::is_omitted;
 pub(super) use splits::Released;
 pub use view::ForwardView;
 
@@ -151,6 +153,7 @@ pub struct Forwarding {
     before_split: std::ops::Range<u64>,
     /// By request ID.
     sent: HashMap<u64, Sent, BuildHasherDefault<RequestHasher>>,
+    answered: omissions::Answered,
     /// The request IDs of the blocking commands in `sent`.
     blocked: HashMap<WaiterId, u64>,
     /// By group, in submission order. Even an empty queue makes new commands wait.
@@ -197,6 +200,7 @@ impl Forwarding {
     /// To be called on every Raft tick.
     pub(super) fn tick(&mut self, view: &impl ForwardView) {
         self.ticks += 1;
+        self.answered.trim(self.ticks);
         self.stall.tick(view.now(), self.ticks);
         self.acknowledge(None, view);
         self.probe_silent_leaders(view);
@@ -206,6 +210,12 @@ impl Forwarding {
     #[inline]
     pub fn held_bytes(&self) -> usize {
         self.held_bytes
+    }
+
+    /// The size of the answered writes that are kept for their entries. They hold up no client.
+    #[inline]
+    pub fn answered_bytes(&self) -> usize {
+        self.answered.bytes()
     }
 
     /// Estimates the size of the replies to the in-flight commands, except blocking ones.
@@ -261,8 +271,17 @@ impl Forwarding {
         if let Some(text) = error {
             return self.actions.push_back(ForwardAction::Fail(target, text));
         }
+        let line = match is_omitted(invocation) {
+            true => invocation.line.loggable(),
+            false => invocation.line.copied().into(),
+        };
         let mut held = Held {
-            command: Forwarded::new(invocation, group, target),
+            command: Forwarded {
+                group,
+                database: invocation.database,
+                target,
+                line,
+            },
             until: Some(self.deadline(view.wait_us(), view)),
             number: self.numbers.end,
             unblocked: None,

@@ -40,8 +40,10 @@
 //! The lowest bit of `flags` is CLIENT NO-TOUCH, and the highest is [`Head::is_first`]. The others are a [`ReportFrom`]. Only a
 //! command that sets it gets a `slow` record, before its reply.
 
+use bytes::Bytes;
 use ringfort_cluster::{wide, Epoch, GroupId, GroupMap, MapVersion, NodeId};
-use ringfort_protocol::{Args, OwnedArgs, Proto};
+use ringfort_protocol::{Args, Proto, Span};
+use smallvec::SmallVec;
 
 use super::codec::{put_sized, take_array, take_sized};
 use super::unblock::UnblockReason;
@@ -92,7 +94,7 @@ pub fn is_command_too_large(args: &Args) -> bool {
 
 #[derive(Debug, PartialEq)]
 pub enum ForwardRecord<'a> {
-    Command(ForwardedCommand),
+    Command(ForwardedCommand<'a>),
     Reply {
         request: u64,
         outcome: ForwardOutcome<'a>,
@@ -118,9 +120,17 @@ pub enum ForwardRecord<'a> {
 }
 
 #[derive(Debug, PartialEq)]
-pub struct ForwardedCommand {
+pub struct ForwardedCommand<'a> {
     pub head: Head,
-    pub args: OwnedArgs,
+    bytes: &'a [u8],
+    spans: SmallVec<[Span; 8]>,
+}
+
+impl ForwardedCommand<'_> {
+    #[inline]
+    pub fn args(&self) -> Args<'_> {
+        Args::new(self.bytes, &self.spans)
+    }
 }
 
 /// The fixed fields of a command.
@@ -205,6 +215,32 @@ pub fn put_map_version(out: &mut Vec<u8>, map: &GroupMap) {
 }
 
 pub fn put_command(out: &mut Vec<u8>, head: &Head, args: &Args) {
+    put_command_head(out, head, args.len());
+    args.from(0).for_each(|arg| put_sized(out, arg));
+}
+
+/// Like [`put_command`], as the buffers of a frame that starts with `open`. Arguments of more than `copied_bytes_max` stay in `buffer`.
+pub fn command_pieces(
+    mut open: Vec<u8>,
+    head: &Head,
+    (buffer, spans): (&Bytes, &[Span]),
+    copied_bytes_max: usize,
+) -> Vec<Bytes> {
+    put_command_head(&mut open, head, spans.len());
+    let mut pieces = Vec::new();
+    for arg in Args::new(buffer, spans).from(0) {
+        if arg.len() <= copied_bytes_max {
+            put_sized(&mut open, arg);
+        } else {
+            open.extend((arg.len() as u32).to_le_bytes());
+            pieces.extend([std::mem::take(&mut open).into(), buffer.slice_ref(arg)]);
+        }
+    }
+    pieces.extend((!open.is_empty()).then(|| open.into()));
+    pieces
+}
+
+fn put_command_head(out: &mut Vec<u8>, head: &Head, count: usize) {
     if head.restarted_at > Epoch::ZERO {
         out.push(RESTART);
         out.extend(head.restarted_at.0.to_le_bytes());
@@ -219,8 +255,7 @@ pub fn put_command(out: &mut Vec<u8>, head: &Head, args: &Args) {
     out.push(
         (u8::from(head.is_first) * IS_FIRST) | (head.report_from.0 << 1) | u8::from(head.untouched),
     );
-    out.extend((args.len() as u32).to_le_bytes());
-    args.from(0).for_each(|arg| put_sized(out, arg));
+    out.extend((count as u32).to_le_bytes());
 }
 
 pub fn put_reply(out: &mut Vec<u8>, request: u64, outcome: &ForwardOutcome) {
@@ -365,7 +400,7 @@ fn take_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<ForwardRecord<'a>> 
     })
 }
 
-fn take_command(restarted_at: Epoch, bytes: &mut &[u8]) -> Option<ForwardedCommand> {
+fn take_command<'a>(restarted_at: Epoch, bytes: &mut &'a [u8]) -> Option<ForwardedCommand<'a>> {
     let session = u64::from_le_bytes(take_array(bytes)?);
     let request = u64::from_le_bytes(take_array(bytes)?);
     let round = u32::from_le_bytes(take_array(bytes)?);
@@ -389,17 +424,20 @@ fn take_command(restarted_at: Epoch, bytes: &mut &[u8]) -> Option<ForwardedComma
     if count == 0 || count > ARGS_MAX || count * 4 > bytes.len() {
         return None;
     }
-    let mut args = Vec::with_capacity(count);
+    let (all, mut spans) = (*bytes, SmallVec::with_capacity(count));
     for _ in 0..count {
-        args.push(take_sized(bytes)?);
+        let len = take_sized(bytes)?.len();
+        let end = all.len() - bytes.len();
+        spans.push(((end - len) as u32, end as u32));
     }
-    let mut owned = OwnedArgs::with_capacity(count, args.iter().map(|it| it.len()).sum());
-    owned.extend(args);
-    Some(ForwardedCommand { head, args: owned })
+    let bytes = &all[..all.len() - bytes.len()];
+    Some(ForwardedCommand { head, bytes, spans })
 }
 
 #[cfg(test)]
 mod tests {
+    use ringfort_protocol::OwnedArgs;
+
     use super::*;
 
     fn frame() -> Vec<u8> {
@@ -436,7 +474,7 @@ mod tests {
         assert_eq!((head.group, head.database), (GroupId(63), 15));
         assert!(head.proto == Proto::Resp3 && head.untouched);
         assert_eq!(head.report_from, ReportFrom(15));
-        let args = command.args.as_args();
+        let args = command.args();
         let args: Vec<&[u8]> = args.from(0).collect();
         assert_eq!(args, [&b"SET"[..], b"key", b""]);
         let outcomes: Vec<_> = records[1..]
@@ -462,7 +500,17 @@ mod tests {
         };
         command.head.session = u64::MAX - 1;
         let (mut frame, request, group) = (Vec::new(), 5, GroupId(63));
-        put_command(&mut frame, &command.head, &command.args.as_args());
+        put_command(&mut frame, &command.head, &command.args());
+        let buffer = Bytes::copy_from_slice(command.bytes);
+        for copied_bytes_max in [0, 3] {
+            let pieces = command_pieces(
+                Vec::new(),
+                &command.head,
+                (&buffer, &command.spans),
+                copied_bytes_max,
+            );
+            assert_eq!(pieces.concat(), frame);
+        }
         put_probe(&mut frame, request, group);
         let probe = ForwardRecord::Probe { request, group };
         let expected = [Some(ForwardRecord::Command(command)), Some(probe)];

@@ -107,7 +107,7 @@ impl GroupReplica {
                     let restore =
                         || with_code(&args, &codes).or_else(|| with_code(&args, &self.databases));
                     if let Some(args) = pending.command.is_writing_script.then(restore).flatten() {
-                        command.line = CommandLine::of(args);
+                        command.line = CommandLine::of(args).into();
                     }
                     commands.push(command);
                 }

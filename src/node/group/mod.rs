@@ -13,6 +13,7 @@ mod late_replies;
 mod leased_reads;
 mod load;
 pub mod locks;
+pub(crate) mod omissions;
 mod once;
 mod pending;
 pub(crate) mod position;
@@ -81,15 +82,15 @@ pub struct GroupReplica {
     /// The time of the last applied entry. Commands run at this time, which depends on the log
     /// alone, even if this replica has proposed later entries.
     applied_clock: Timestamp,
-    /// Index and term of the last applied entry.
-    applied: (Index, Term),
-    leader_clock: time::LeaderClock,
     pub standing: GroupStanding,
     /// The lock table, while this replica leads and transactions use the group.
     pub(crate) locks: Option<Box<locks::Locks>>,
     pub(crate) clock: time::GroupClock,
     pub databases: Databases,
     leased_reads: leased_reads::LeasedReads,
+    /// Index and term of the last applied entry.
+    applied: (Index, Term),
+    leader_clock: time::LeaderClock,
     pub replica: Replica,
     /// The members of the group, as of `applied`.
     pub membership: Membership,

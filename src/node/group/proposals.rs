@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use ringfort_cluster::{Index, Monotonic, Stamp, Term};
+use ringfort_cluster::entry::Omission;
+use ringfort_cluster::{Index, Monotonic, NodeId, Stamp, Term};
 use ringfort_protocol::Args;
 
 use super::pending::{Commands, PendingCommand};
@@ -30,6 +31,7 @@ pub(super) struct InFlight {
     /// The lookups of its first commands have started.
     pub is_prefetched: bool,
     pub attached: Vec<Attached>,
+    pub omissions: Vec<(NodeId, Omission)>,
 }
 
 impl InFlight {

@@ -170,13 +170,21 @@ impl GroupReplica {
         elements_max: usize,
         out: &mut Vec<u8>,
     ) -> bool {
+        self.read_into(
+            command,
+            call,
+            Reply::new(out, call.proto).up_to(elements_max),
+        )
+    }
+
+    /// As [`GroupReplica::read_up_to`], within the limits of `reply`.
+    #[inline(always)]
+    pub fn read_into(&self, command: &Registered, call: &Call, reply: Reply) -> bool {
         let _scope = self.databases.limits().read_as_client();
-        answer_up_to(call.proto, elements_max, out, |reply| {
-            match command.command.run {
-                Run::Read(run) => run(self.databases.keyspace(call.database), call, reply),
-                Run::View(run) => run(&self.databases, call, reply),
-                _ => panic!("{} was routed as a read", command.full_name),
-            }
+        answer_into(reply, |reply| match command.command.run {
+            Run::Read(run) => run(self.databases.keyspace(call.database), call, reply),
+            Run::View(run) => run(&self.databases, call, reply),
+            _ => panic!("{} was routed as a read", command.full_name),
         })
     }
 }
@@ -190,7 +198,11 @@ pub(crate) fn answer_up_to(
     out: &mut Vec<u8>,
     run: impl FnOnce(&mut Reply) -> CommandResult,
 ) -> bool {
-    let mut reply = Reply::new(out, proto).up_to(elements_max);
+    answer_into(Reply::new(out, proto).up_to(elements_max), run)
+}
+
+#[inline(always)]
+fn answer_into(mut reply: Reply, run: impl FnOnce(&mut Reply) -> CommandResult) -> bool {
     let mark = reply.mark();
     if let Err(error) = run(&mut reply) {
         reply.rewind(mark);

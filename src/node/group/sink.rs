@@ -172,7 +172,9 @@ impl Forwarded {
             group,
             database: pending.database(),
             target: pending.target,
-            line: CommandLine::expecting(pending.command, *args).copied(),
+            line: CommandLine::expecting(pending.command, *args)
+                .copied()
+                .into(),
         })
     }
 }

@@ -1,7 +1,8 @@
 //! The commands that a group has accepted in the current turn. Its writes become one log entry when the turn ends.
 
 use bytes::Bytes;
-use ringfort_cluster::{BatchBuilder, Index, Stamp};
+use ringfort_cluster::entry::Omission;
+use ringfort_cluster::{BatchBuilder, Index, NodeId, Stamp};
 use ringfort_commands::{CommandError, Registered};
 use ringfort_protocol::Args;
 use ringfort_store::prefetch;
@@ -31,6 +32,8 @@ pub struct OpenTurn {
     spare: Commands,
     pub(super) open_run: Option<OpenRun>,
     pub(super) attached: Vec<Attached>,
+    /// The parts of the entry that each node has already.
+    pub(super) omissions: Vec<(NodeId, Omission)>,
     /// This many of its first commands are known to create no key.
     non_creating: usize,
 }
@@ -78,6 +81,11 @@ impl OpenTurn {
     /// Bytes of the entry being built.
     pub fn bytes(&self) -> usize {
         self.writes.bytes()
+    }
+
+    /// See [`BatchBuilder::has_long_value`].
+    pub fn has_long_value(&self) -> bool {
+        self.writes.has_long_value()
     }
 
     /// The first half of [`super::GroupReplica::queue_write`]: appends the arguments to the entry.
@@ -146,6 +154,7 @@ impl OpenTurn {
             later: Vec::new(),
             is_prefetched: false,
             attached: std::mem::take(&mut self.attached),
+            omissions: std::mem::take(&mut self.omissions),
         }
     }
 
@@ -163,6 +172,7 @@ impl OpenTurn {
     pub(super) fn refuse(&mut self, and_reads: bool, reply: &[u8], replies: &mut impl ReplySink) {
         self.writes.clear();
         self.attached.clear();
+        self.omissions.clear();
         (self.non_creating, self.open_run) = (0, None);
         let commands = &mut self.commands;
         let (kept, refused): (Vec<_>, Vec<_>) = commands

@@ -22,7 +22,7 @@ impl GroupReplica {
     ) -> Result<usize, CommandError> {
         let (database, command) = (write.database, write.command);
         let hash = hash_of(&self.databases, database, &write.args.as_args(), command);
-        let (bytes, spans) = write.line.into_args().into_parts();
+        let (bytes, spans) = write.line.into_args().into_owned().into_parts();
         let places = &mut self.turn.commands.writes;
         let args = (places.len() as u32, (places.len() + spans.len()) as u32);
         let pushed = self.turn.writes.push_owned(database, bytes, &spans, places);

@@ -288,7 +288,7 @@ fn send_batch(host: &mut impl MultiKeyHost, mut batched: BatchedCommand) {
             group,
             database: batched.database,
             target: batched.targets.of(part),
-            line: CommandLine::of(args),
+            line: CommandLine::of(args).into(),
         });
     }
     host.batched_commands().0.push_back(batched);

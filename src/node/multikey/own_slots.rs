@@ -150,7 +150,7 @@ impl Sweep {
                 &self.visit.slots,
             ),
             job if job == Job::List || self.remaining.includes(&self.visit.slots) => {
-                OwnedArgs::clone(&self.request.args)
+                self.request.args.clone().into_owned()
             }
             _ => return self.read_page(host),
         };

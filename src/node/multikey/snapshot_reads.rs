@@ -95,7 +95,7 @@ fn send(host: &mut impl MultiKeyHost, read: SnapshotRead) {
             group,
             database,
             target: targets.of(number),
-            line: CommandLine::of(args),
+            line: CommandLine::of(args).into(),
         });
     }
     host.cx_mut().flush_wanted = true;

@@ -180,7 +180,7 @@ fn everywhere_until_joined<D: Dispatcher>(
     });
     let parts = groups
         .into_iter()
-        .map(|group| (group, OwnedArgs::clone(&request.args)))
+        .map(|group| (group, request.args.clone().into_owned()))
         .collect();
     let whole = ReplyTo {
         proto: request.target.proto,

@@ -107,7 +107,7 @@ fn send<H: OffloadHost>(
             waiter: callback.waiter,
             ..client
         },
-        line: CommandLine::of(args),
+        line: CommandLine::of(args).into(),
     };
     host.hand_over(command);
 }

@@ -151,7 +151,16 @@ impl PeerConnection {
             return Err(SendError::Full);
         }
         let (head, mut sent) = (frame.head(checksums), 0);
-        let is_next = frame.len() >= UNQUEUED_BYTES_MIN && waiting == 0 && !self.is_blocked.get();
+        if frame.len() > ringfort_copy::COPIED_BYTES_MAX {
+            // A system call costs less than the copy.
+            self.flush();
+        }
+        if self.is_closed() {
+            return Err(SendError::Down);
+        }
+        let is_next = frame.len() >= UNQUEUED_BYTES_MIN
+            && self.backlog_bytes() == 0
+            && !self.is_blocked.get();
         if let Some(wire) = self.wire.get().filter(|_| is_next) {
             // After an error the frame is queued, and the next write or read ends the connection.
             sent = wire.try_write_vectored(&frame.slices(&head)).unwrap_or(0);

@@ -24,7 +24,7 @@ pub(super) type Head = [u8; HEAD_BYTES];
 const SLICES_MAX: usize = 256;
 /// The read size when the frame's length is unknown. A larger frame is read into an allocation of its own.
 const READ_BYTES: usize = ringfort_cluster::replica::wire::SHARED_FRAME_BYTES_MAX;
-/// The same for a connection that carries little more than heartbeats.
+/// The same for a connection that carries little more than heartbeats, or large frames.
 const QUIET_READ_BYTES: usize = 4 << 10;
 /// A connection that receives less between two checks is quiet.
 const QUIET_BYTES: usize = 16 << 10;
@@ -173,6 +173,8 @@ pub(super) struct FrameReader {
     read_bytes: usize,
     /// Traffic is low, so a small buffer is enough.
     is_quiet: bool,
+    /// A large frame is likely, and what one read brings of that has to be copied.
+    expects_large: bool,
     pub reassembly: super::fragments::Reassembly,
 }
 
@@ -184,6 +186,7 @@ impl FrameReader {
             bytes_max,
             read_bytes: 0,
             is_quiet: false,
+            expects_large: false,
             reassembly: Default::default(),
         }
     }
@@ -225,6 +228,7 @@ impl FrameReader {
             if bytes <= READ_BYTES {
                 return Ok(Some((start.freeze(), sum)));
             }
+            self.expects_large = true;
             let mut payload = Vec::with_capacity(bytes.min(READ_BYTES_MAX));
             payload.extend_from_slice(&start);
             self.large = Some(LargeFrame {
@@ -264,14 +268,16 @@ impl FrameReader {
                 ready!(pin!(stream.read_buf(&mut room)).poll(cx))?
             }
             None => {
-                let wanted = if self.is_quiet {
+                let wanted = if self.is_quiet || self.expects_large {
                     QUIET_READ_BYTES
                 } else {
                     READ_BYTES
                 };
                 self.buffer.reserve(wanted);
                 let mut room = (&mut self.buffer).limit(wanted);
-                ready!(pin!(stream.read_buf(&mut room)).poll(cx))?
+                let bytes = ready!(pin!(stream.read_buf(&mut room)).poll(cx))?;
+                self.expects_large &= bytes < wanted;
+                bytes
             }
         };
         self.read_bytes = self.read_bytes.saturating_add(bytes);

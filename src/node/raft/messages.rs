@@ -1,9 +1,10 @@
 //! Delivers Raft messages from other nodes to local replicas, and queues outgoing ones.
 
 use bytes::Bytes;
+use ringfort_cluster::entry::Omission;
 use ringfort_cluster::replica::support::Beat;
 use ringfort_cluster::replica::wire::{judge, MessageReader, MessageVerdict, Mine, Packet};
-use ringfort_cluster::replica::{LeaseMessage, Message};
+use ringfort_cluster::replica::{skip_entries, LeaseMessage, Message};
 use ringfort_cluster::{GroupId, Monotonic, NodeId, Replica, ReplicaId};
 
 use super::deferred_acks::is_awaited;
@@ -24,7 +25,13 @@ pub trait RaftTransport {
 
     /// Queues a message of the replica `from`; false if it cannot be sent. Unless `is_awaited`,
     /// the message and its response may be delayed for batching.
-    fn send(&mut self, node: NodeId, from: &Replica, message: &Message, is_awaited: bool) -> bool;
+    fn send(
+        &mut self,
+        node: NodeId,
+        from: &Replica,
+        message: (&Message, &[Omission]),
+        is_awaited: bool,
+    ) -> bool;
 
     /// Tells `node` that its `replica` was removed from `group`.
     fn send_removed(&mut self, node: NodeId, group: GroupId, replica: ReplicaId);
@@ -89,7 +96,7 @@ fn expedite(host: &mut impl RaftHost, node: NodeId) {
 
 fn route(host: &mut impl RaftHost, from: NodeId, packet: Packet, now: Monotonic) {
     let group = match &packet {
-        Packet::Message(envelope, _) => envelope.group,
+        Packet::Message(envelope, _) | Packet::Abridged(envelope, ..) => envelope.group,
         Packet::Gone { group, .. } | Packet::Effects { group, .. } => *group,
         Packet::Beat(beat) if beat.to_worker == host.cx().number => {
             return support::receive(host.raft_parts(), from, beat, now);
@@ -118,7 +125,20 @@ fn pass_on(cx: &mut Context, worker: u16, from: NodeId, packet: Packet) {
     }
 }
 
-fn deliver(host: &mut impl RaftHost, place: usize, from: NodeId, packet: Packet, now: Monotonic) {
+fn deliver(
+    host: &mut impl RaftHost,
+    place: usize,
+    from: NodeId,
+    mut packet: Packet,
+    now: Monotonic,
+) {
+    if let Packet::Abridged(envelope, mut message, omissions) = packet {
+        match host.restore_entry(&message.entries[0].data, &omissions) {
+            Some(entry) => message.entries[0].data = entry,
+            None => skip_entries(&mut message),
+        }
+        packet = Packet::Message(envelope, message);
+    }
     let parts = host.raft_parts();
     parts.raft.contacts.heard(from, now);
     parts.cx.shared.executions.heard_worker(from, now);
@@ -139,9 +159,7 @@ fn deliver(host: &mut impl RaftHost, place: usize, from: NodeId, packet: Packet,
         } if mine.as_ref().is_some_and(|it| it.id == to) => {
             return local.receive_effects(index, data);
         }
-        Packet::Gone { .. } | Packet::Effects { .. } | Packet::Beat(_) | Packet::Deferrable => {
-            return
-        }
+        _ => return,
     };
     // Snapshots are streamed separately. A bare message would refer to data that is not here.
     if message.get_snapshot().get_metadata().index > 0 {
@@ -216,7 +234,8 @@ pub(super) fn send_outputs(mut parts: RaftParts, place: usize) {
                 let is_up =
                     |node| transport.is_connected(node) && parts.raft.conditions.is_well(node);
                 let is_awaited = is_awaited(group, &message, me, node, is_up);
-                transport.send(node, &group.replica, &message, is_awaited)
+                let omissions = group.take_omissions(&message, node);
+                transport.send(node, &group.replica, (&message, &omissions), is_awaited)
             }
             _ => false,
         };

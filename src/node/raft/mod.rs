@@ -26,6 +26,8 @@ pub mod topology;
 pub(crate) mod verdicts;
 mod watch;
 
+use bytes::Bytes;
+use ringfort_cluster::entry::Omission;
 use ringfort_cluster::entry::RegroupEntry;
 use ringfort_cluster::replica::support::Supports;
 use ringfort_cluster::topology::Topology;
@@ -96,6 +98,9 @@ pub trait RaftHost: Dispatcher {
 
     /// Adds a command to the turn of the replica at `place`, without routing it.
     fn propose_at(&mut self, place: usize, invocation: &Invocation, target: ReplyTo);
+
+    /// Completes an abridged entry with the commands that this worker has forwarded, if it still has them.
+    fn restore_entry(&mut self, sent: &[u8], omissions: &[Omission]) -> Option<Bytes>;
 
     /// Proposes the configured encoding limits in the groups led here that have other ones.
     fn propose_limits(&mut self);

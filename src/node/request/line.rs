@@ -8,6 +8,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
+use ringfort_cluster::entry::LoggableArgs;
 use ringfort_commands::{registry, Registered};
 use ringfort_protocol::{Args, OwnedArgs};
 
@@ -25,6 +26,31 @@ pub struct Resolved<A> {
 /// Borrowed, owned or shared arguments.
 pub trait HasArgs {
     fn view(&self) -> Args<'_>;
+}
+
+/// The arguments of a command that waits, or moves to another thread.
+#[derive(Clone)]
+pub enum KeptArgs {
+    Owned(OwnedArgs),
+    /// Those of a long write that is forwarded.
+    Loggable(Box<LoggableArgs>),
+}
+
+impl KeptArgs {
+    #[inline(always)]
+    pub fn as_args(&self) -> Args<'_> {
+        match self {
+            Self::Owned(args) => args.as_args(),
+            Self::Loggable(args) => Args::new(args.parts().0, args.parts().1),
+        }
+    }
+
+    pub fn into_owned(self) -> OwnedArgs {
+        match self {
+            Self::Owned(args) => args,
+            Self::Loggable(_) => OwnedArgs::copy_of(&self.as_args()),
+        }
+    }
 }
 
 impl<A: HasArgs> CommandLine<A> {
@@ -66,6 +92,13 @@ impl<A: HasArgs> CommandLine<A> {
         CommandLine(Resolved { command, args })
     }
 
+    /// A copy that can become part of a log entry.
+    pub fn loggable(&self) -> CommandLine<KeptArgs> {
+        let (command, (bytes, spans)) = (self.command, self.args.view().parts());
+        let args = KeptArgs::Loggable(Box::new(LoggableArgs::copy_of(bytes, spans)));
+        CommandLine(Resolved { command, args })
+    }
+
     pub fn into_args(self) -> A {
         self.0.args
     }
@@ -74,6 +107,29 @@ impl<A: HasArgs> CommandLine<A> {
 impl CommandLine<OwnedArgs> {
     pub fn shared(self) -> CommandLine<Arc<OwnedArgs>> {
         let (command, args) = (self.command, Arc::new(self.0.args));
+        CommandLine(Resolved { command, args })
+    }
+}
+
+impl CommandLine<KeptArgs> {
+    pub fn into_owned(self) -> CommandLine<OwnedArgs> {
+        let (command, args) = (self.command, self.0.args.into_owned());
+        CommandLine(Resolved { command, args })
+    }
+
+    /// Mutable, so that the rest of an entry can be written before them. They cannot be changed through it.
+    pub fn loggable_args(&mut self) -> Option<&mut LoggableArgs> {
+        match &mut self.0.args {
+            KeptArgs::Owned(_) => None,
+            KeptArgs::Loggable(args) => Some(args),
+        }
+    }
+}
+
+impl From<CommandLine<OwnedArgs>> for CommandLine<KeptArgs> {
+    #[inline]
+    fn from(line: CommandLine<OwnedArgs>) -> Self {
+        let (command, args) = (line.command, KeptArgs::Owned(line.0.args));
         CommandLine(Resolved { command, args })
     }
 }
@@ -95,6 +151,13 @@ impl HasArgs for Args<'_> {
 }
 
 impl HasArgs for OwnedArgs {
+    #[inline(always)]
+    fn view(&self) -> Args<'_> {
+        self.as_args()
+    }
+}
+
+impl HasArgs for KeptArgs {
     #[inline(always)]
     fn view(&self) -> Args<'_> {
         self.as_args()

@@ -69,7 +69,7 @@ fn send(host: &mut impl TxnHost, group: GroupId, step: OwnedArgs, target: ReplyT
         group,
         database: 0,
         target,
-        line: CommandLine::of(step),
+        line: CommandLine::of(step).into(),
     });
 }
 

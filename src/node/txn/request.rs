@@ -149,7 +149,12 @@ impl TransactionRequest {
     /// Does not copy the arguments.
     pub(super) fn of(cx: &Context, call: Forwarded, retry_until: Monotonic) -> Self {
         let is_batchable = is_batchable(&call.invocation());
-        let mut request = Self::owning(call.line, call.database, call.target, retry_until);
+        let mut request = Self::owning(
+            call.line.into_owned(),
+            call.database,
+            call.target,
+            retry_until,
+        );
         request.note_listings();
         request.is_batchable = is_batchable;
         if is_batchable {
@@ -164,7 +169,7 @@ impl TransactionRequest {
             claims,
             is_run: true,
             is_batchable: true,
-            ..Self::plain(run.line, run.database, run.target, retry_until)
+            ..Self::plain(run.line.into_owned(), run.database, run.target, retry_until)
         }
     }
 

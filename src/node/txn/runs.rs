@@ -216,7 +216,7 @@ fn packed(cx: &Context, conn: ConnKey, queue: &Queue, count: usize) -> (Forwarde
             waiter: Waiter::Run(conn),
             ..queue.at(0).target
         },
-        line: CommandLine::of(packed.args),
+        line: CommandLine::of(packed.args).into(),
     };
     (run, claims)
 }
@@ -266,7 +266,7 @@ fn transact<H: TxnHost>(host: &mut H, members: Vec<TransactionRequest>, caller: 
                 group: GroupId(0),
                 database: only.database,
                 target: only.target,
-                line: CommandLine::of(only.with_texts()),
+                line: CommandLine::of(only.with_texts()).into(),
             };
             host.task_after_turn(host.cx().number, move |host| {
                 gather::run_for(

@@ -8,6 +8,7 @@ use ringfort_commands::search::SEARCH_PART;
 use ringfort_commands::transactions::confined::NO_ROOM;
 use ringfort_commands::transactions::items::EXEC_CONFINED;
 use ringfort_commands::{streams, Flags, Pending, Registered, Run, Session, Spread};
+use ringfort_copy::COPIED_BYTES_MAX;
 use ringfort_protocol::OwnedArgs;
 use ringfort_store::{BegunLookup, WriteId};
 
@@ -360,7 +361,11 @@ impl Worker {
             group.queue_script(id, database, args, command, target)
         } else {
             let hash = key.map(|key| key.hash);
-            group.queue_write_once(id, database, args, command, hash, target)
+            let added = group.queue_write_once(id, database, args, command, hash, target);
+            if let Some(arrival) = self.cx.turn.arrival.as_ref().filter(|_| added.is_ok()) {
+                group.turn.note_arrival(arrival, args);
+            }
+            added
         };
         match added {
             Ok(bytes) => self.mark_dirty(place, was_idle, bytes),
@@ -368,6 +373,29 @@ impl Worker {
         }
         if self.blocking.is_used() && command.is_write {
             blocking::after_write(self, invocation, self.cx.groups[place].id, &target);
+        }
+    }
+
+    /// Runs a command that another worker or node has admitted.
+    pub(super) fn run_for_other(
+        &mut self,
+        invocation: &Invocation,
+        group: GroupId,
+        target: ReplyTo,
+    ) {
+        let command = invocation.command;
+        if self.lacks_room(invocation) {
+            if command.command.name == EXEC_CONFINED && self.cx.has(Capability::NO_ROOM_REPLIES) {
+                return self.cx.io.complete(target, NO_ROOM);
+            }
+            let is_exec = command.command.keys_within.is_some();
+            let error = if is_exec { EXEC_OOM } else { OOM };
+            self.cx.io.stats.cache.count_error(invocation.database);
+            return self.cx.complete_error(target, error);
+        }
+        match command.command.is_scripting() {
+            true => scripts::run_forwarded(self, invocation, group, target),
+            false => self.ask(invocation, group, None, target),
         }
     }
 
@@ -470,21 +498,7 @@ impl Dispatcher for Worker {
         if target.worker != self.cx.number && self.forwarding.origins.was_refused(&target, group) {
             return forward::inbound::refuse(self, target, group);
         }
-        let invocation = forwarded.invocation();
-        let command = invocation.command;
-        if self.lacks_room(&invocation) {
-            if command.command.name == EXEC_CONFINED && self.cx.has(Capability::NO_ROOM_REPLIES) {
-                return self.cx.io.complete(target, NO_ROOM);
-            }
-            let is_exec = command.command.keys_within.is_some();
-            let error = if is_exec { EXEC_OOM } else { OOM };
-            self.cx.io.stats.cache.count_error(invocation.database);
-            return self.cx.complete_error(target, error);
-        }
-        match command.command.is_scripting() {
-            true => scripts::run_forwarded(self, &invocation, group, target),
-            false => self.ask(&invocation, group, None, target),
-        }
+        self.run_for_other(&forwarded.invocation(), group, target);
     }
 
     #[inline(always)]
@@ -510,7 +524,11 @@ impl Dispatcher for Worker {
         }
         cx.flush_wanted = true;
         cx.turn.bytes += bytes;
-        let must_end = cx.turn.bytes > cx.turn.bytes_max || cx.log.write_error.is_some();
+        // Replicas keep a long value in its entry if nothing follows it. That is not worth an fsync.
+        let is_long = bytes > COPIED_BYTES_MAX
+            && cx.groups[place].turn.has_long_value()
+            && !cx.log.sync_always;
+        let must_end = cx.turn.bytes > cx.turn.bytes_max || is_long || cx.log.write_error.is_some();
         if must_end && !cx.turn.is_held {
             self.end_full_turn();
         }

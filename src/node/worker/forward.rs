@@ -6,10 +6,13 @@ use ringfort_cluster::{codec, GroupId, MapVersion, NodeId};
 use ringfort_commands::{Flags, Spread};
 
 use super::Worker;
+use crate::capability::Capability;
 use crate::context::Dispatcher;
+use crate::forward::retry::is_omitted;
 use crate::forward::unblock::{UnblockReason, WaiterId};
-use crate::forward::wire::{records, ForwardRecord, Unblock};
+use crate::forward::wire::{records, ForwardRecord, Head, Unblock};
 use crate::forward::{self, inbound, shutdown, ForwardHost, Forwarding, LinkContext};
+use crate::group::omissions::Arrival;
 use crate::memory::eviction;
 use crate::multikey::scan;
 use crate::peer::PeerWorker;
@@ -85,28 +88,8 @@ fn on_record(
             worker.take_up_map();
         }
         ForwardRecord::Command(command) => {
-            let restarted_at = command.head.restarted_at;
-            let command = inbound::accept(worker, from, command, *version);
-            let may_stay = |it: &Forwarded| {
-                it.command.may_wait || it.command.command.flags.has(Flags::PROTOCOL)
-            };
-            if command.as_ref().is_some_and(may_stay) && !planted!(SilentNodeKeepsWaiters) {
-                worker.raft.watch.add(as_peer(from));
-            }
-            match command {
-                Some(command) if command.command.command.spread == Spread::Cursor => {
-                    scan::run_for(worker, &command.invocation(), command.target);
-                }
-                Some(command) => match worker.cx.worker_of(command.group) {
-                    owner if owner == worker.cx.number => worker.run_forwarded(&command),
-                    owner => {
-                        let version = *version;
-                        worker.task(owner, move |there| {
-                            inbound::run_handed_over(there, &command, version, restarted_at);
-                        });
-                    }
-                },
-                None => {}
+            if let Some((invocation, target)) = inbound::accept(worker, from, &command, *version) {
+                on_command(worker, from, (&command.head, *version), &invocation, target);
             }
             // It may already have a reply.
             worker.cx.flush_wanted |= !worker.cx.io.queues.remote_replies.is_empty();
@@ -143,6 +126,36 @@ fn on_record(
         }
     }
     Some(())
+}
+
+/// Runs a command that this node has accepted, on the worker of its group.
+fn on_command(
+    worker: &mut Worker,
+    from: PeerWorker,
+    (head, version): (&Head, MapVersion),
+    invocation: &Invocation,
+    target: ReplyTo,
+) {
+    let (command, group, restarted_at) = (invocation.command, head.group, head.restarted_at);
+    let may_stay = command.may_wait || command.command.flags.has(Flags::PROTOCOL);
+    if may_stay && !planted!(SilentNodeKeepsWaiters) {
+        worker.raft.watch.add(as_peer(from));
+    }
+    if command.command.spread == Spread::Cursor {
+        return scan::run_for(worker, invocation, target);
+    }
+    let owner = worker.cx.worker_of(group);
+    if owner != worker.cx.number {
+        let command = Forwarded::new(invocation, group, target);
+        return worker.task(owner, move |there| {
+            inbound::run_handed_over(there, &command, version, restarted_at);
+        });
+    }
+    if is_omitted(invocation) && worker.cx.has(Capability::ABRIDGED_ENTRIES) {
+        worker.cx.turn.arrival = Some(Arrival::new(from.node, head.request, &invocation.args));
+    }
+    worker.run_for_other(invocation, group, target);
+    worker.cx.turn.arrival = None;
 }
 
 fn on_unblock(worker: &mut Worker, from: PeerWorker, unblock: Unblock) {

@@ -1,6 +1,7 @@
 //! Connects [`crate::raft`] to the worker: its transport, and who is notified of which event.
 
-use ringfort_cluster::entry::RegroupEntry;
+use bytes::Bytes;
+use ringfort_cluster::entry::{Omission, RegroupEntry};
 use ringfort_cluster::replica::support::Beat;
 use ringfort_cluster::replica::Message;
 use ringfort_cluster::{GroupId, NodeId, Replica, ReplicaId};
@@ -35,6 +36,10 @@ impl RaftHost for Worker {
 
     fn propose_at(&mut self, place: usize, invocation: &Invocation, target: ReplyTo) {
         self.join_turn(invocation, place, None, target);
+    }
+
+    fn restore_entry(&mut self, sent: &[u8], omissions: &[Omission]) -> Option<Bytes> {
+        self.forwarding.restore_entry(sent, omissions)
     }
 
     fn propose_limits(&mut self) {
@@ -104,7 +109,13 @@ impl RaftTransport for PeerOutbox {
         self.backlog_bytes(node, Channel::Raft)
     }
 
-    fn send(&mut self, node: NodeId, from: &Replica, message: &Message, is_awaited: bool) -> bool {
+    fn send(
+        &mut self,
+        node: NodeId,
+        from: &Replica,
+        message: (&Message, &[Omission]),
+        is_awaited: bool,
+    ) -> bool {
         self.push_raft(node, (from.group(), from.epoch()), message, is_awaited)
     }
 

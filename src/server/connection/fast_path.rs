@@ -3,6 +3,7 @@
 //! the worker as a whole.
 
 use std::cell::RefCell;
+use std::io::IoSlice;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -86,6 +87,7 @@ impl Connection {
                 client: &self.handle.client,
                 slice: &mut self.slice,
                 out: &mut out,
+                tail: None,
             };
             let mut count = 0;
             if reads_some {
@@ -111,6 +113,11 @@ impl Connection {
                 (count, writes) = (count + put, writes + put as u32);
                 self.handle.staged_writes.set((turn.number(), writes));
             }
+            let has_tail = asking.tail.is_some();
+            if let Some(tail) = asking.tail {
+                self.handle
+                    .send_with_tail(&local, std::mem::take(&mut out), &tail);
+            }
             if count > 0 {
                 reached("fast-path reads", read_count);
                 reached("fast-path writes", count - read_count);
@@ -120,6 +127,9 @@ impl Connection {
             }
             if count < self.requests.len() || parsed.error.is_some() {
                 self.requests.drain(..count);
+                if has_tail && !self.requests.is_empty() && !thread.is_over(&self.slice) {
+                    continue;
+                }
                 break None;
             }
             *at = parsed.end;
@@ -205,6 +215,19 @@ impl Handle {
     /// Sends replies, and locks the worker only if the socket does not accept all of them.
     fn send_unlocked(&self, local: &ClientThread, replies: Vec<u8>) {
         let sent = self.write_replies(&replies);
+        self.sent_unlocked(local, replies, sent);
+    }
+
+    /// Like [`Handle::send_unlocked`], for replies that end in the string `tail`. That is copied only if the socket does not accept it.
+    fn send_with_tail(&self, local: &ClientThread, mut replies: Vec<u8>, tail: &[u8]) {
+        let parts = [&replies[..], tail, b"\r\n"];
+        let sent = match self.takes_replies() {
+            true => self.wrote(self.write_slices(&parts.map(IoSlice::new))),
+            false => 0,
+        };
+        if sent < parts.iter().map(|it| it.len()).sum() {
+            ringfort_copy::append_line(&mut replies, tail);
+        }
         self.sent_unlocked(local, replies, sent);
     }
 

@@ -128,7 +128,7 @@ impl Handle {
         }
     }
 
-    fn write_slices(&self, slices: &[IoSlice<'_>]) -> std::io::Result<usize> {
+    pub(super) fn write_slices(&self, slices: &[IoSlice<'_>]) -> std::io::Result<usize> {
         match &self.tls {
             None => self.socket().try_write_vectored(slices),
             Some(tls) => self.write_tls(tls, slices),
@@ -205,7 +205,7 @@ impl Handle {
     pub fn replies_sent(&self, worker: &mut Worker, replies: Vec<u8>, sent: usize) {
         worker.cx.io.stats.output_bytes.add(sent as u64);
         self.client.sent_bytes.add(sent as u64);
-        if sent == replies.len() || planted!(ShortWriteForgotten) {
+        if sent >= replies.len() || planted!(ShortWriteForgotten) {
             if self.is_blocked.get() {
                 self.wake();
             }

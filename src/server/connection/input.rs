@@ -10,6 +10,8 @@ use ringfort_node::os::region::{Region, ROOM_BEFORE};
 const READ_BYTES: usize = 64 << 10;
 /// The size of a thread's shared read buffer, which stays in the CPU cache.
 pub const SHARED_READ_BYTES: usize = 256 << 10;
+/// An incomplete request up to this size is continued in that buffer.
+pub const CONTINUED_BYTES_MAX: usize = SHARED_READ_BYTES / 8;
 /// The largest read: other connections wait meanwhile.
 const READ_BYTES_MAX: usize = 512 << 10;
 /// A larger buffer is freed when it is empty: there may be thousands of idle connections.
@@ -113,6 +115,15 @@ impl QueryBuffer {
         Some((region, consumed))
     }
 
+    /// Appends the start of a request that lacks `need` bytes, in a place where it can stay.
+    pub fn add_start(&mut self, bytes: &[u8], need: usize) {
+        if self.region.is_none() && need > 0 && bytes.len() + need > CONTINUED_BYTES_MAX {
+            self.buffer
+                .reserve(bytes.len() + need.clamp(READ_BYTES, READ_BYTES_MAX));
+        }
+        self.add(bytes);
+    }
+
     /// Appends `bytes`.
     pub fn add(&mut self, bytes: &[u8]) {
         match &mut self.region {
@@ -121,7 +132,7 @@ impl QueryBuffer {
                 self.buffer = [&region.bytes_mut()[self.consumed..], bytes].concat();
                 (self.region, self.consumed) = (None, 0);
             }
-            None => self.buffer.extend_from_slice(bytes),
+            None => ringfort_copy::append(&mut self.buffer, bytes),
         }
     }
 

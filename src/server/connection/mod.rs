@@ -51,7 +51,7 @@ use blocked::Wait;
 pub use busy::answer_during_scripts;
 pub use fast_path::{send_reads, submit_writes};
 pub use handle::{close_idle, close_over_limit, Handle};
-use input::{QueryBuffer, SHARED_READ_BYTES};
+use input::{QueryBuffer, CONTINUED_BYTES_MAX, SHARED_READ_BYTES};
 
 use memcached::ItemInput;
 pub use moving::take_moved;
@@ -390,7 +390,7 @@ impl Connection {
         let local = self.local.clone();
         let kept = self.input.len();
         // The shared buffer is in the CPU cache, so a short incomplete request continues there.
-        if kept == 0 || kept + self.need <= SHARED_READ_BYTES / 8 && !self.input.has_region() {
+        if kept == 0 || kept + self.need <= CONTINUED_BYTES_MAX && !self.input.has_region() {
             let mut buffer = local.read_buffer.borrow_mut();
             let wanted = (SHARED_READ_BYTES - kept).min(self.need.max(self.read_bytes_max));
             let mut into = ReadBuf::new(&mut buffer[kept..kept + wanted]);
@@ -411,7 +411,7 @@ impl Connection {
                         self.input.clear();
                     }
                     let (consumed, ran) = self.run_requests(input, bytes);
-                    self.input.add(&input[consumed..]);
+                    self.input.add_start(&input[consumed..], self.need);
                     Poll::Ready(ran)
                 }
                 Poll::Ready(end) => self.end_of_input(end.is_err()),

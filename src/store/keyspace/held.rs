@@ -142,7 +142,11 @@ impl Keyspace {
     /// The string at `key`, if it is stored in a shared zero-copy buffer.
     pub fn zero_copy_bytes(&self, key: &[u8], now: Timestamp) -> Option<&Bytes> {
         let entry = self.find_live(key, now)?;
-        match entry.boxed()? {
+        let value = match entry.boxed()? {
+            Value::Shared(value) => value,
+            value => value,
+        };
+        match value {
             Value::ZeroCopy(bytes) => Some(bytes),
             _ => None,
         }

@@ -120,7 +120,11 @@ impl Keyspace {
     /// Restores a key from a snapshot record.
     pub fn set_recorded(&mut self, record: KeyRecord, now: Timestamp) {
         let deadline = record.deadline.map_or(Deadline::None, Deadline::At);
-        self.set(&record.key, record.value, deadline, now);
+        let value = match record.value {
+            Value::Str(bytes) => crate::zero_copy::owned_string(bytes),
+            other => other,
+        };
+        self.set(&record.key, value, deadline, now);
         if record.item_flags != 0 {
             self.mark_item(&record.key, record.item_flags, now);
         }

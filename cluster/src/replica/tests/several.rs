@@ -55,13 +55,18 @@ pub(super) fn answer(msg_type: MessageType, from: u64) -> Message {
 
 /// The heartbeats that a turn sends.
 fn heartbeats(replica: &mut Replica, outputs: &mut Outputs) -> Vec<Message> {
+    let mut sent = messages(replica, outputs);
+    sent.retain(|message| message.msg_type == MessageType::MsgHeartbeat);
+    sent
+}
+
+fn messages(replica: &mut Replica, outputs: &mut Outputs) -> Vec<Message> {
     let mut sent = Vec::new();
     while replica.ready(outputs) {
         sent.append(&mut outputs.messages);
         replica.persisted(outputs);
         sent.append(&mut outputs.messages);
     }
-    sent.retain(|message| message.msg_type == MessageType::MsgHeartbeat);
     sent
 }
 
@@ -69,6 +74,40 @@ fn echo(heartbeat: &Message, from: u64) -> Message {
     Message {
         context: heartbeat.context.clone(),
         ..answer(MessageType::MsgHeartbeatResponse, from)
+    }
+}
+
+#[test]
+fn an_entry_that_a_follower_skips_is_sent_again_without_a_tick() {
+    let (mut leader, mut outputs) = leader_of_three();
+    let mut follower = Replica::new(&config(2), voters(&[1, 2, 3])).unwrap();
+    let first = Message {
+        to: 2,
+        entries: vec![Entry {
+            index: 1,
+            term: 1,
+            ..Entry::default()
+        }]
+        .into(),
+        ..answer(MessageType::MsgAppend, 1)
+    };
+    follower.step(first, START);
+    turn(&mut follower, &mut outputs);
+    leader.propose("a").unwrap();
+    for is_skipped in [true, false] {
+        let mut sent = messages(&mut leader, &mut outputs).into_iter();
+        let mut append = sent
+            .find(|it| it.to == 2 && !it.entries.is_empty())
+            .unwrap();
+        if is_skipped {
+            skip_entries(&mut append);
+        }
+        follower.step(append, START);
+        for response in messages(&mut follower, &mut outputs) {
+            assert_eq!(response.reject, is_skipped);
+            leader.step(response, START);
+        }
+        assert_eq!(leader.committed().get(), 2 - u64::from(is_skipped));
     }
 }
 

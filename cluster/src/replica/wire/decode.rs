@@ -4,16 +4,18 @@
 use super::{
     expected, first_expectation, Envelope, Fields, Kind, Packet, WireError, COMMIT, COMMIT_TERM,
     CONTEXT, CONTEXT_FLAG, ENTRIES_MAX, EPOCH, FIELDS, FRAME_BYTES_MAX, FROM, GROUP, INDEX, KINDS,
-    KIND_MASK, LOG_TERM, PONG_FLAG, READERS_FLAG, REJECT_FLAG, REJECT_HINT, REQUEST_SNAPSHOT, TERM,
-    TO, TOKEN_BYTES_MAX, WIRE_VERSION,
+    KIND_MASK, LOG_TERM, OMISSIONS, PONG_FLAG, READERS_FLAG, REJECT_FLAG, REJECT_HINT,
+    REQUEST_SNAPSHOT, TERM, TO, TOKEN_BYTES_MAX, WIRE_VERSION,
 };
 use crate::codec;
+use crate::entry::Omission;
 use crate::replica::lease::CAMPAIGN_TRANSFER;
 use crate::replica::support::{Beat, BeatKind};
 use crate::replica::{Message, SnapshotPlace};
 use crate::types::{Epoch, GroupId, Index, Monotonic, ReplicaId};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, MessageType, Snapshot};
+use ringfort_copy::SLACK_BYTES_MAX;
 
 /// An iterator over the records of a frame. It ends after an error, because the next record cannot be located.
 #[derive(Debug)]
@@ -46,7 +48,14 @@ impl MessageReader {
     fn record(&mut self) -> Result<Packet, WireError> {
         let start = self.at;
         let damaged = || WireError::Damaged(start);
-        let head = self.byte()?;
+        let mut head = self.byte()?;
+        let mut omissions = None;
+        if head == OMISSIONS {
+            omissions = Some(self.omissions()?);
+            head = Some(self.byte()?)
+                .filter(|it| *it == Kind::Append as u8)
+                .ok_or_else(damaged)?;
+        }
         if head == Kind::Effects as u8 {
             let fields = self.fields(Kind::Effects)?;
             return Ok(Packet::Effects {
@@ -85,7 +94,7 @@ impl MessageReader {
         message.reject = head & REJECT_FLAG != 0;
         message.context = context_of(head, kind, &fields).ok_or_else(damaged)?;
         match kind {
-            Kind::Append => message.entries = self.entries(&fields)?.into(),
+            Kind::Append => message.entries = self.entries(&fields, omissions.is_none())?.into(),
             Kind::Snapshot => message.snapshot = Some(self.snapshot()?).into(),
             _ => {}
         }
@@ -95,7 +104,27 @@ impl MessageReader {
             from: ReplicaId(fields[FROM]),
             to: ReplicaId(fields[TO]),
         };
-        Ok(Packet::Message(envelope, message))
+        match omissions {
+            None => Ok(Packet::Message(envelope, message)),
+            Some(omissions) if message.entries.len() == 1 => {
+                Ok(Packet::Abridged(envelope, message, omissions))
+            }
+            Some(_) => Err(damaged()),
+        }
+    }
+
+    fn omissions(&mut self) -> Result<Vec<Omission>, WireError> {
+        let start = self.at;
+        let short = |number| u32::try_from(number).map_err(|_| WireError::Damaged(start));
+        let mut omissions = Vec::new();
+        for _ in 0..self.varint()? {
+            omissions.push(Omission {
+                offset: short(self.varint()?)?,
+                bytes: short(self.varint()?)?,
+                request: self.varint()?,
+            });
+        }
+        Ok(omissions)
     }
 
     fn fields(&mut self, kind: Kind) -> Result<Fields, WireError> {
@@ -118,7 +147,8 @@ impl MessageReader {
         }
     }
 
-    fn entries(&mut self, fields: &Fields) -> Result<Vec<Entry>, WireError> {
+    /// `are_kept`: they go into the log as they are.
+    fn entries(&mut self, fields: &Fields, are_kept: bool) -> Result<Vec<Entry>, WireError> {
         let start = self.at;
         let count = self.varint()? as usize;
         // An entry takes at least two bytes, so the count can be checked before allocating.
@@ -141,7 +171,10 @@ impl MessageReader {
                 entry_type,
                 term,
                 index,
-                data: self.kept_bytes()?,
+                data: match are_kept {
+                    true => self.kept_bytes()?,
+                    false => self.bytes(usize::MAX)?,
+                },
                 ..Default::default()
             });
         }
@@ -172,8 +205,9 @@ impl MessageReader {
     /// Like [`MessageReader::bytes`], for bytes that outlive the frame. They are copied unless they pin little other memory.
     fn kept_bytes(&mut self) -> Result<Bytes, WireError> {
         let (data, frame_bytes) = (self.bytes(usize::MAX)?, self.frame.len());
-        let is_most = data.len() > super::SHARED_FRAME_BYTES_MAX.max(frame_bytes - frame_bytes / 8);
-        Ok(match is_most || data.len() > super::FRAME_BYTES_SOFT {
+        let is_most = data.len() > super::SHARED_FRAME_BYTES_MAX
+            && frame_bytes - data.len() <= SLACK_BYTES_MAX;
+        Ok(match is_most {
             true => data,
             false => Bytes::copy_from_slice(&data),
         })

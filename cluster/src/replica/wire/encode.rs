@@ -3,16 +3,18 @@
 use super::{
     expected, first_expectation, Fields, Kind, WireError, COMMIT, COMMIT_TERM, CONTEXT,
     CONTEXT_FLAG, ENTRIES_MAX, EPOCH, FRAME_BYTES_MAX, FRAME_BYTES_SOFT, FROM, GROUP, INDEX, KINDS,
-    LOG_TERM, PONG_FLAG, READERS_FLAG, REJECT_FLAG, REJECT_HINT, REQUEST_SNAPSHOT, TERM, TO,
-    TOKEN_BYTES_MAX, WIRE_VERSION,
+    LOG_TERM, OMISSIONS, PONG_FLAG, READERS_FLAG, REJECT_FLAG, REJECT_HINT, REQUEST_SNAPSHOT, TERM,
+    TO, TOKEN_BYTES_MAX, WIRE_VERSION,
 };
 use crate::codec;
+use crate::entry::Omission;
 use crate::replica::lease::CAMPAIGN_TRANSFER;
 use crate::replica::support::{Beat, BeatKind};
 use crate::replica::{Message, SnapshotPlace};
 use crate::types::{Epoch, GroupId, Index, ReplicaId};
 use bytes::{BufMut, Bytes, BytesMut};
 use raft::eraftpb::EntryType;
+use std::ops::Range;
 
 /// Entries up to this many bytes are copied into the frame. Larger ones become separate buffers.
 const COPY_BYTES_MAX: usize = 4096;
@@ -22,6 +24,9 @@ const RECORD_BYTES_MAX: usize = 1 + 2 + super::FIELDS * 10;
 
 /// An upper bound on the size of an entry without its data, in bytes.
 const ENTRY_HEADER_BYTES_MAX: usize = 15;
+
+/// An upper bound on the size of an omission, or of what precedes the first, in bytes.
+const OMISSION_BYTES_MAX: usize = 20;
 
 /// The size of the Patient record that may end a frame, in bytes.
 const DEFERRABLE_BYTES: usize = 2;
@@ -88,15 +93,40 @@ impl FrameBuilder {
         epoch: Epoch,
         message: &Message,
     ) -> Result<(), WireError> {
+        self.push_abridged(group, epoch, message, &[])
+    }
+
+    /// Like [`FrameBuilder::push_deferrable`], without the given parts of the message's entry.
+    ///
+    /// # Errors
+    /// As for [`FrameBuilder::push`].
+    ///
+    /// # Panics
+    /// If there are omissions, and they are not in order within the only entry of an append.
+    pub fn push_abridged(
+        &mut self,
+        group: GroupId,
+        epoch: Epoch,
+        message: &Message,
+        omissions: &[Omission],
+    ) -> Result<(), WireError> {
         let (kind, flags) = kind_of(message)?;
         let snapshot = match kind {
             Kind::Snapshot => snapshot_tail(message)?,
             _ => Vec::new(),
         };
-        self.make_room(RECORD_BYTES_MAX + snapshot.len() + entries_bytes(message)?)?;
+        let tail_bytes = snapshot.len() + entries_bytes(message)?;
+        self.make_room(RECORD_BYTES_MAX + 2 * OMISSION_BYTES_MAX * omissions.len() + tail_bytes)?;
+        if !omissions.is_empty() {
+            assert!(
+                kind == Kind::Append && message.entries.len() == 1,
+                "omissions belong to one entry"
+            );
+            self.put_omissions(omissions);
+        }
         self.put_record(kind, flags, &fields_of(group, epoch, kind, message));
         if kind == Kind::Append {
-            self.put_entries(message);
+            self.put_entries(message, omissions);
         }
         self.open.put_slice(&snapshot);
         Ok(())
@@ -232,7 +262,17 @@ impl FrameBuilder {
         self.messages += 1;
     }
 
-    fn put_entries(&mut self, message: &Message) {
+    fn put_omissions(&mut self, omissions: &[Omission]) {
+        self.open.put_u8(OMISSIONS);
+        put_varint(&mut self.open, omissions.len() as u64);
+        for it in omissions {
+            for number in [it.offset.into(), it.bytes.into(), it.request] {
+                put_varint(&mut self.open, number);
+            }
+        }
+    }
+
+    fn put_entries(&mut self, message: &Message, omissions: &[Omission]) {
         put_varint(&mut self.open, message.entries.len() as u64);
         let mut term = message.log_term;
         for entry in &message.entries {
@@ -241,16 +281,25 @@ impl FrameBuilder {
                 &mut self.open,
                 (entry.term - term) << 1 | u64::from(membership),
             );
-            put_varint(&mut self.open, entry.data.len() as u64);
-            if entry.data.len() <= COPY_BYTES_MAX {
-                self.open.put_slice(&entry.data);
-            } else {
-                self.close_piece();
-                self.pieces_bytes += entry.data.len();
-                self.pieces.push(entry.data.clone());
+            let omitted: usize = omissions.iter().map(|it| it.range().len()).sum();
+            put_varint(&mut self.open, (entry.data.len() - omitted) as u64);
+            let mut start = 0;
+            for omission in omissions {
+                self.put_data(&entry.data, start..omission.range().start);
+                start = omission.range().end;
             }
+            self.put_data(&entry.data, start..entry.data.len());
             term = entry.term;
         }
+    }
+
+    fn put_data(&mut self, data: &Bytes, range: Range<usize>) {
+        if range.len() <= COPY_BYTES_MAX {
+            return self.open.put_slice(&data[range]);
+        }
+        self.close_piece();
+        self.pieces_bytes += range.len();
+        self.pieces.push(data.slice(range));
     }
 
     fn close_piece(&mut self) {

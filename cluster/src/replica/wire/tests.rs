@@ -204,7 +204,12 @@ fn entries_are_neither_copied_into_a_frame_when_large_nor_out_of_it() {
 #[test]
 fn an_entry_that_shares_its_frame_with_others_does_not_pin_it() {
     // A small frame is part of the read buffer.
-    for sizes in [&[5_000][..], &[SHARED_FRAME_BYTES_MAX], &[100_000, 20_000]] {
+    for sizes in [
+        &[5_000][..],
+        &[SHARED_FRAME_BYTES_MAX],
+        &[100_000, 1_000],
+        &[2 << 20, 2 << 20],
+    ] {
         let (group, epoch, mut message) = heartbeat(0, 0);
         message.msg_type = MessageType::MsgAppend;
         message.context = Bytes::new();
@@ -217,6 +222,38 @@ fn an_entry_that_shares_its_frame_with_others_does_not_pin_it() {
         let frame = joined(&frame.finish());
         let packets = read(frame.clone()).unwrap();
         assert!(frame.is_unique() && packets.len() == 1);
+    }
+}
+
+#[test]
+fn an_abridged_entry_lacks_only_its_omissions() {
+    let (group, epoch, mut message) = heartbeat(0, 0);
+    (message.msg_type, message.context) = (MessageType::MsgAppend, Bytes::new());
+    let data = Vec::from_iter((0..30_000).map(|it| (it % 251) as u8));
+    append(&mut message, vec![(1, false, data.clone())]);
+    let omissions = [(23, 5_000), (20_000, 10_000)].map(|(offset, bytes)| Omission {
+        offset,
+        bytes,
+        request: u64::MAX - 1,
+    });
+    let mut frame = FrameBuilder::new();
+    frame
+        .push_abridged(group, epoch, &message, &omissions)
+        .unwrap();
+    frame.push(group, epoch, &message).unwrap();
+    let frame = joined(&frame.finish());
+    let packets = read(frame.clone()).unwrap();
+    let [Packet::Abridged(_, abridged, left_out), Packet::Message(_, whole)] = &packets[..] else {
+        panic!("{} packets", packets.len());
+    };
+    assert!(*whole == message && *left_out == omissions);
+    assert!(abridged.entries[0].data == [&data[..23], &data[5_023..20_000]].concat());
+    for (at, byte) in (0..64).flat_map(|at| [0, 0x41, 0xff].map(|byte| (at, byte))) {
+        let mut damaged = frame.to_vec();
+        damaged[at] = byte;
+        let is_usable =
+            |it: &Packet| !matches!(it, Packet::Abridged(_, it, _) if it.entries.len() != 1);
+        assert!(read(damaged.into()).iter().flatten().all(is_usable));
     }
 }
 

@@ -54,7 +54,9 @@ pub(crate) fn check_congestion(cx: &Context, forwarding: &Forwarding) {
     let gauges = &cx.shared.overhead.workers[usize::from(cx.number)];
     let forwarded = forwarding.held_bytes() as u64;
     let commands = forwarded + gauges.transactions.get();
-    gauges.forwarded.set(forwarded);
+    gauges
+        .forwarded
+        .set(forwarded + forwarding.answered_bytes() as u64);
     let is_congested = commands > 0 && {
         let budgets = budgets(cx);
         commands > budgets.commands || forwarding.expected_reply_bytes() as u64 > budgets.replies

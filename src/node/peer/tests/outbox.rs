@@ -273,7 +273,7 @@ fn a_deferred_ack_leaves_with_the_next_message_or_after_a_millisecond() {
         } = local;
         let mut outbox = PeerOutbox::new(Rc::new(links));
         let answer = |outbox: &mut PeerOutbox| {
-            assert!(outbox.push_raft(REMOTE, GROUP, &acknowledgement(), false));
+            assert!(outbox.push_raft(REMOTE, GROUP, (&acknowledgement(), &[]), false));
         };
         let frames = || remote.recorder.frames().len();
 
@@ -291,7 +291,7 @@ fn a_deferred_ack_leaves_with_the_next_message_or_after_a_millisecond() {
             msg_type: MessageType::MsgHeartbeatResponse,
             ..acknowledgement()
         };
-        outbox.push_raft(REMOTE, GROUP, &heartbeat, false);
+        outbox.push_raft(REMOTE, GROUP, (&heartbeat, &[]), false);
         outbox.flush(Some(2_000_000));
         remote.recorder.wait_for_frames(2).await;
 
@@ -322,7 +322,7 @@ fn deferred_entries_are_batched_or_become_urgent_after_a_millisecond() {
             };
             let entry = message.entries.push_default();
             (entry.index, entry.term, entry.data) = (5, 3, vec![7; bytes].into());
-            assert!(outbox.push_raft(REMOTE, (GroupId(5), Epoch(1)), &message, is_awaited));
+            assert!(outbox.push_raft(REMOTE, (GroupId(5), Epoch(1)), (&message, &[]), is_awaited));
         };
         append(&mut outbox, 100, false);
         outbox.flush(Some(0));

@@ -7,13 +7,12 @@ use std::sync::Arc;
 use ringfort_cluster::replica::wire::Packet;
 use ringfort_cluster::{GroupId, NodeId};
 use ringfort_commands::Topic;
-use ringfort_protocol::OwnedArgs;
 use ringfort_store::{AccessHistory, DetachedValue};
 
 use crate::metrics::slowlog::TimedCommand;
 use crate::reply::pieces::WaitingReply;
 use crate::request::invocation::Invocation;
-use crate::request::line::{CommandLine, Resolved};
+use crate::request::line::{CommandLine, KeptArgs, Resolved};
 use crate::request::target::{ReplyTo, Waiter};
 
 pub enum Message {
@@ -53,11 +52,11 @@ pub struct Forwarded {
     pub group: GroupId,
     pub database: u16,
     pub target: ReplyTo,
-    pub line: CommandLine<OwnedArgs>,
+    pub line: CommandLine<KeptArgs>,
 }
 
 impl Deref for Forwarded {
-    type Target = Resolved<OwnedArgs>;
+    type Target = Resolved<KeptArgs>;
 
     #[inline(always)]
     fn deref(&self) -> &Self::Target {
@@ -71,7 +70,7 @@ impl Forwarded {
             group,
             database: invocation.database,
             target,
-            line: invocation.line.copied(),
+            line: invocation.line.copied().into(),
         }
     }
 

@@ -70,7 +70,7 @@ pub(super) fn send_steps(host: &mut impl TxnHost, number: u32, steps: Vec<Step>)
             group,
             database,
             target,
-            line: CommandLine::of(args),
+            line: CommandLine::of(args).into(),
         };
         steps::send(host, step, values, cost);
     }
@@ -108,6 +108,6 @@ pub(super) fn send_without_reply(host: &mut impl TxnHost, group: GroupId, args: 
         group,
         database: 0,
         target: ReplyTo::NOBODY,
-        line: CommandLine::of(args),
+        line: CommandLine::of(args).into(),
     });
 }

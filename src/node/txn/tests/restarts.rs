@@ -128,7 +128,7 @@ fn forwarded(args: OwnedArgs) -> Forwarded {
             waiter,
             ..ReplyTo::NOBODY
         },
-        line: CommandLine::of(args),
+        line: CommandLine::of(args).into(),
     }
 }
 

@@ -86,7 +86,7 @@ fn locks_of_a_local_coordinator_expire_only_after_a_step_was_held() {
         group: GroupId(0),
         database: 0,
         target: ReplyTo::NOBODY,
-        line: CommandLine::of(args),
+        line: CommandLine::of(args).into(),
     };
     let lock = OwnedArgs::new([&b"RF.LOCK"[..], &id.0, b"TRY", b"-", b"held"]);
     alone.worker.run_forwarded(&step(lock));

@@ -37,6 +37,7 @@ impl AsyncWrite {
             client: &client,
             slice: &mut Slice::default(),
             out: &mut Vec::new(),
+            tail: None,
         };
         let part = PipelinePart {
             input: &input,
