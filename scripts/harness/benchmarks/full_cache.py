@@ -9,6 +9,7 @@ import argparse
 import csv
 import json
 import random
+import re
 import statistics
 import subprocess
 from collections.abc import Callable, Mapping, Sequence
@@ -86,9 +87,16 @@ def medians(systems: Sequence[tuple[Cluster, Callable[[], float]]], count: int, 
     return [(statistics.median(cpu for cpu, _ in own), statistics.median(result for _, result in own)) for own in samples]
 
 
+def hit_ratio(cluster: Cluster) -> str:
+    """Of all members, since their statistics were reset."""
+    stats = b"".join(cluster.call(member, "INFO", "stats") for member in cluster.members)
+    hits, misses = (sum(map(int, re.findall(rb"^keyspace_%s:(\d+)" % name, stats, re.MULTILINE))) for name in (b"hits", b"misses"))
+    return f"{hits / (hits + misses):.0%}" if hits + misses else ""
+
+
 def compare_with_redis(options: argparse.Namespace, directory: str) -> None:
     memory = options.megabytes * MIB
-    print_head("three nodes", "value", "Redis, µs", "ringfort, µs", "ratio", "p99 of Redis, ms", "p99 of ringfort, ms")
+    print_head("three nodes", "value", "Redis, µs", "ringfort, µs", "ratio", "p99 of Redis, ms", "p99 of ringfort, ms", "hits of Redis", "hits of ringfort")
     nodes = Cluster.ringfort(directory, 3, ["--profile", "cache", "--maxmemory", str(memory)], durability="none")
     with running(Cluster.redis_8(directory, replicas=2)) as redis, running(nodes):
         for member in redis.members:
@@ -104,8 +112,12 @@ def compare_with_redis(options: argparse.Namespace, directory: str) -> None:
                         raise Failed(f"{cluster.name} is not full")
                 for name, shares in WORKLOADS.items():
                     loads = [(cluster, partial(resp_load, ports, shares, value, keys, count)) for cluster, ports in systems]
+                    for cluster, _ in systems:
+                        for member in cluster.members:
+                            cluster.call(member, "CONFIG", "RESETSTAT")
                     (theirs, their_p99), (ours, our_p99) = medians(loads, count, options.rounds)
-                    print_row(name, f"{size // 1000} KB, {kind}", f"{theirs:.1f}", f"{ours:.1f}", f"{ours / theirs:.2f}", f"{their_p99:.1f}", f"{our_p99:.1f}")
+                    figures = f"{theirs:.1f}", f"{ours:.1f}", f"{ours / theirs:.2f}", f"{their_p99:.1f}", f"{our_p99:.1f}"
+                    print_row(name, f"{size // 1000} KB, {kind}", *figures, hit_ratio(redis), hit_ratio(nodes))
 
 
 def compare_with_memcached(options: argparse.Namespace, directory: str) -> None:
