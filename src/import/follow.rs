@@ -151,6 +151,7 @@ pub fn follow(
         evictions: EvictionWatch::default(),
         earlier_losses: Vec::new(),
         missing_indexes: Arc::default(),
+        noted_indexes: Arc::default(),
     };
     let mut is_new = following.begin_note()?;
     loop {
@@ -192,6 +193,8 @@ struct Following<'a> {
     /// Recorded by earlier runs of this import.
     earlier_losses: Vec<String>,
     missing_indexes: Arc<Mutex<MissingIndexes>>,
+    /// Those of the last note that was written.
+    noted_indexes: Arc<Mutex<MissingIndexes>>,
 }
 
 impl Following<'_> {
@@ -408,6 +411,7 @@ impl Following<'_> {
                 is_one_of_several: masters.len() > 1,
                 shift: DeadlineShift::of_all(),
                 missing_indexes: self.missing_indexes.clone(),
+                noted_indexes: self.noted_indexes.clone(),
                 own: own.clone(),
             };
             self.servers.push(Followed {
@@ -585,12 +589,13 @@ impl Following<'_> {
         self.note.beat += 1;
         self.note.losses = self.losses();
         self.note.missing_indexes = lock(&self.missing_indexes).clone();
-        let own = self.note.clone();
+        let (own, noted_indexes) = (self.note.clone(), self.noted_indexes.clone());
         let found = self.ask(|link| {
             let found = ImportNote::read(link)?;
             let is_mine = |note: &ImportNote| note.writer == own.writer;
             if found.as_ref().is_none_or(is_mine) {
                 own.write(link)?;
+                *lock(&noted_indexes) = own.missing_indexes.clone();
                 // The cluster may have restarted empty.
                 exclusive::begin(link)?;
             }

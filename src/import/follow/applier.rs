@@ -112,6 +112,8 @@ pub struct Applier {
     pub is_one_of_several: bool,
     pub shift: DeadlineShift,
     pub missing_indexes: Arc<Mutex<MissingIndexes>>,
+    /// Those that the note in the cluster lists.
+    pub noted_indexes: Arc<Mutex<MissingIndexes>>,
     /// `None` if the cluster was empty.
     pub own: Option<Arc<OwnData>>,
 }
@@ -182,6 +184,7 @@ impl Applier {
                 return Ok(());
             };
             source = rest;
+            self.await_note()?;
             self.cluster.place(&position, true)?;
             self.lanes.clear();
             self.state.is_loading.store(false, Relaxed);
@@ -393,6 +396,7 @@ impl Applier {
                 waiting.begun = None;
                 self.carry_out(waiting)?;
                 self.take_alone(waiting.reached.database, command, handling)?;
+                self.await_note()?;
                 // The command may have deleted the position keys, or moved them to another database.
                 waiting.reached.offset = offset;
                 let sweeps = matches!(handling, Handling::Flush | Handling::SwapDatabases);
@@ -520,6 +524,15 @@ impl Applier {
             .link
             .insist_in(change.database, &change.words())?;
         lock(&self.missing_indexes).note(change, &answer, &mut self.state.tally());
+        Ok(())
+    }
+
+    /// Waits until the note lists the missing indexes. A restart does not read again what lies before the stored position.
+    fn await_note(&self) -> Result<(), FollowError> {
+        while *lock(&self.missing_indexes) != *lock(&self.noted_indexes) {
+            self.cluster.link.go_on()?;
+            std::thread::sleep(POLL_INTERVAL);
+        }
         Ok(())
     }
 

@@ -76,20 +76,27 @@ fn a_cut_over_waits_for_a_substitute_even_after_a_restart_of_the_import() {
         "FT._ALIASADDIFNX alias good",
         "FT._CREATEIFNX odd SCHEMA f GEOSHAPE",
         "FT._CREATEIFNX brief SCHEMA f GEOSHAPE",
-        "FT._DROPINDEXIFX brief _FORCEKEEPDOCS",
         "HSET h f x g y",
     ]);
     let cut_over = format!("import --cut-over --port {port}");
     end(start(&cut_over), 1);
+    // The next run does not read these commands again.
+    old.write(&[
+        "FT._DROPINDEXIFX brief _FORCEKEEPDOCS",
+        "FT._CREATEIFNX late SCHEMA f GEOSHAPE",
+        "SET applied 1",
+    ]);
+    until(&mut client, "GET applied", "1");
     follower.kill().expect("it ran");
     follower.wait().expect("it ends");
     let follower = start(&import);
-    // A cut-over is refused for what the import lacks so far, so it must have read the drop again.
-    old.write(&["SET resumed 1"]);
-    until(&mut client, "GET resumed", "1");
     let text = end(start(&cut_over), 1);
-    assert!(text.contains("'odd'") && !text.contains("brief"), "{text}");
-    assert_eq!(ask(&mut client, "FT.CREATE odd SCHEMA f TEXT"), "+OK");
+    assert!(!text.contains("brief"), "{text}");
+    for name in ["odd", "late"] {
+        assert!(text.contains(&format!("'{name}'")), "{text}");
+        let create = format!("FT.CREATE {name} SCHEMA f TEXT");
+        assert_eq!(ask(&mut client, &create), "+OK");
+    }
     end(start(&cut_over), 0);
     end(follower, 0);
     assert_eq!(search(port, "alias @g:{y}"), "*2");
