@@ -22,6 +22,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout, timeout_at, Instant};
 
 use super::auto_split::AutoSplit;
+use super::quorum_loss::Unrecorded;
 use super::status::leaders::explain;
 use super::status::room;
 use super::ControlPlane;
@@ -46,6 +47,7 @@ pub(super) struct Leadership {
     pub reported_at: BTreeMap<NodeId, Monotonic>,
     pub controller: Controller,
     pub resets: GroupResets,
+    pub unrecorded: Unrecorded,
     pub auto_split: AutoSplit,
     /// The number of nodes with confirmed leases at the last check.
     pub leased_nodes: usize,
@@ -127,6 +129,7 @@ impl ControlPlane {
                 reported_at: BTreeMap::new(),
                 controller: Controller::new(self.limits()),
                 resets: GroupResets::with_clock(clock, now),
+                unrecorded: Unrecorded::default(),
                 auto_split: AutoSplit::default(),
                 leased_nodes: 0,
                 sent: BTreeMap::new(),

@@ -5,3 +5,6 @@ mod heal;
 mod recover;
 mod survivor;
 mod suspects;
+mod unrecorded;
+
+pub(super) use unrecorded::Unrecorded;

@@ -3,8 +3,12 @@
 
 use std::io::{BufRead, Write};
 
+use ringfort::node::group::GroupReplica;
+use ringfort_cluster::GroupId;
+
 use super::support::{
-    ask, both_ways, page, sleep, until, with, MoreFlags, TestCluster, TestConnection,
+    ask, both_ways, exchange, page, sleep, until, with, with_separate_groups, MoreFlags,
+    TestCluster, TestConnection,
 };
 use crate::kernel::Exit;
 use crate::plan::{MILLISECOND, SECOND};
@@ -119,6 +123,43 @@ fn a_cluster_without_a_disk_re_forms_empty_with_its_users_and_functions() {
         let (_, metrics) = page(cluster.members[2].http_port, "/metrics").unwrap();
         let line = format!("\nringfort_shard_resets_total {total}");
         assert!(metrics.contains(&line), "{metrics}");
+    });
+}
+
+/// The recorded voters were a quorum without the restarted node, so the group stayed without a leader for ever.
+#[test]
+fn a_group_restarts_empty_if_its_last_voter_fails_before_it_reports_the_demotions() {
+    with_separate_groups(|| {
+        let cluster = TestCluster::start_with(DISKLESS);
+        until("the cluster is whole", || cluster.is_whole());
+        write(&cluster, 0, 0..KEYS, "old");
+        let port = cluster.members[0].http_port;
+        let (status, body) =
+            exchange(port, "POST /v1/config", r#"{"set": {"replicas": "1"}}"#).unwrap();
+        assert_eq!(status, 200, "{body}");
+        // The groups on a node that are being left to its own replica alone, or to another.
+        let shrinking = |at: usize, is_own: bool| -> Vec<GroupId> {
+            let of = |it: &GroupReplica| {
+                let (voters, outgoing) = (&it.membership.voters, &it.membership.outgoing);
+                let is_shrinking = voters.len() == 1 && !outgoing.is_empty();
+                (is_shrinking && voters.contains(&it.replica.id()) == is_own).then_some(it.id)
+            };
+            let groups = with(|it| it.nodes[at].process.as_ref().map(|it| it.map_replicas(of)));
+            groups.into_iter().flatten().flatten().collect()
+        };
+        let is_last_voter = |at: &usize| {
+            let [one, other] = [1, 2].map(|step| shrinking((at + step) % 3, false));
+            let is_known = |it: &GroupId| one.contains(it) && other.contains(it);
+            shrinking(*at, true).iter().any(is_known)
+        };
+        let last_voter = (0..100_000).find_map(|_| {
+            sleep(50);
+            (0..3).find(is_last_voter)
+        });
+        restart(&cluster, &[last_voter.expect("a group shrinks")], DISKLESS);
+        assert!(read(&cluster, 0).contains(&MISSING.into()));
+        assert!(has_logged(&cluster, "a membership that was not recorded"));
+        write(&cluster, 0, 0..KEYS, "new");
     });
 }
 

@@ -159,6 +159,7 @@ impl ControlPlane {
             grace_us: grace_seconds * 1_000_000,
             is_diskless: self.is_diskless(),
         };
+        let mut unled = Vec::new();
         let commands = self.as_leader(|state, now| {
             let nodes = topology.nodes.keys();
             let all = nodes.len();
@@ -174,8 +175,15 @@ impl ControlPlane {
             state.resets.refusing = self.shared.links.refusing();
             let peers = topology.nodes.keys().copied();
             state.resets.connected = peers.filter(|it| self.has_raft_link(*it)).collect();
-            state.resets.tick(now, topology, policy, is_led)
+            if policy.is_diskless || policy.grace_us > 0 {
+                unled = state.unrecorded.due(now, topology, is_led);
+            }
+            let actual = state.unrecorded.applied_to(topology);
+            state.resets.tick(now, &actual, policy, is_led)
         });
+        if !unled.is_empty() {
+            spawn_local(self.clone().ask_for_memberships(unled));
+        }
         let date = (topology.resets().shards_undated > 0).then(|| HealCommand::DateResets {
             unix_ms: wall_clock().0,
         });

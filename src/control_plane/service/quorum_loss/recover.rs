@@ -406,7 +406,7 @@ impl ControlPlane {
     }
 
     /// Sends each node its items concurrently, split into requests of a bounded size.
-    async fn ask_survivors<T: Clone>(
+    pub(super) async fn ask_survivors<T: Clone>(
         &self,
         by_node: BTreeMap<NodeId, Vec<T>>,
         request: impl Fn(Vec<T>) -> RecoverRequest,
