@@ -10,10 +10,12 @@ use ringfort_cluster::{codec, GroupId, Index, Monotonic, NodeId, ReplicaId, Term
 use super::BlockingHost;
 use crate::context::Context;
 use crate::forward::wire::put_sync;
-use crate::request::target::ReplyTo;
+use crate::reply::io::UnsyncedReply;
 
 /// A request without an answer is repeated after this time.
 const REPEAT_US: u64 = 50_000;
+/// A step that has waited this long for its leader's disk is answered as soon as a follower has synced it.
+const OWN_DISK_US_MAX: u64 = 100_000;
 /// A follower that has not been asked for this long is forgotten.
 const FORGET_US: u64 = 60_000_000;
 
@@ -52,7 +54,14 @@ pub struct LogSyncs {
     /// The answers to send after the next sync, by leader and group.
     answers: BTreeMap<(NodeId, GroupId), ReplicaEntry>,
     /// The same for the replies to steps.
-    replies: Vec<(ReplyTo, Vec<u8>)>,
+    replies: Vec<WaitingStep>,
+}
+
+struct WaitingStep {
+    reply: UnsyncedReply,
+    since: Monotonic,
+    /// Whether the running sync began after it.
+    is_covered: bool,
 }
 
 /// Counts the followers of the group at `place` that have synced the committed entry at `index`.
@@ -128,26 +137,45 @@ fn on_request(host: &mut impl BlockingHost, leader: NodeId, entry: ReplicaEntry)
 #[inline]
 pub(crate) fn answer_steps(host: &mut impl BlockingHost) {
     let (blocking, cx) = host.blocking();
-    let (queued, waiting) = (
-        &mut cx.io.queues.unsynced_replies,
-        &mut blocking.syncs.replies,
-    );
-    if queued.is_empty() && waiting.is_empty() {
+    if cx.io.queues.unsynced_replies.is_empty() && blocking.syncs.replies.is_empty() {
         return;
     }
-    waiting.append(queued);
+    let (queued, now) = (
+        std::mem::take(&mut cx.io.queues.unsynced_replies),
+        cx.monotonic(),
+    );
     // Unit tests count turns, so they cannot wait for the disk thread. The simulation covers that wait.
-    match cx.log.syncs_later() && !cfg!(test) {
-        true => start_sync(host),
-        false => deliver(cx, std::mem::take(waiting)),
+    if !cx.log.syncs_later() || cfg!(test) {
+        return queued.into_iter().for_each(|reply| deliver(cx, reply));
+    }
+    let mut waiting = std::mem::take(&mut blocking.syncs.replies);
+    waiting.extend(queued.into_iter().map(|reply| WaitingStep {
+        reply,
+        since: now,
+        is_covered: false,
+    }));
+    let is_synced = |it: &mut WaitingStep| {
+        now.since_us(it.since) >= OWN_DISK_US_MAX && is_synced_by_follower(host, &it.reply)
+    };
+    let synced = Vec::from_iter(waiting.extract_if(.., is_synced));
+    let (blocking, cx) = host.blocking();
+    synced.into_iter().for_each(|it| deliver(cx, it.reply));
+    blocking.syncs.replies = waiting;
+    if !blocking.syncs.replies.is_empty() {
+        start_sync(host);
     }
 }
 
-fn deliver(cx: &mut Context, replies: Vec<(ReplyTo, Vec<u8>)>) {
-    cx.flush_wanted |= !replies.is_empty();
-    for (target, reply) in replies {
-        cx.io.complete_with(target, reply);
-    }
+fn is_synced_by_follower(host: &mut impl BlockingHost, reply: &UnsyncedReply) -> bool {
+    reply.after.is_some_and(|(group, index)| {
+        let place = host.cx().held_place(group);
+        place.is_some_and(|place| synced_followers(host, place, index) > 0)
+    })
+}
+
+fn deliver(cx: &mut Context, reply: UnsyncedReply) {
+    cx.flush_wanted = true;
+    cx.io.complete_with(reply.target, reply.reply);
 }
 
 /// Has the disk thread sync all that this worker has written, unless it is still syncing.
@@ -158,7 +186,9 @@ pub(super) fn start_sync<H: BlockingHost>(host: &mut H) {
     };
     let (syncer, answers) = (wal.syncer(), std::mem::take(&mut blocking.syncs.answers));
     let (shared, worker) = (cx.shared.clone(), cx.number);
-    let count = blocking.syncs.replies.len();
+    for step in &mut blocking.syncs.replies {
+        step.is_covered = true;
+    }
     let submitted = host.disk_worker().submit(move || {
         // A failure is kept, and the log's next write reports it.
         let is_synced = syncer.sync().is_ok();
@@ -168,11 +198,17 @@ pub(super) fn start_sync<H: BlockingHost>(host: &mut H) {
             }
             let syncs = &mut host.blocking().0.syncs;
             syncs.is_running = false;
-            let replies = Vec::from_iter(syncs.replies.drain(..count * usize::from(is_synced)));
+            let replies = Vec::from_iter(
+                syncs
+                    .replies
+                    .extract_if(.., |it| it.is_covered && is_synced),
+            );
             if !syncs.answers.is_empty() || is_synced && !syncs.replies.is_empty() {
                 start_sync(host);
             }
-            deliver(host.cx_mut(), replies);
+            for step in replies {
+                deliver(host.cx_mut(), step.reply);
+            }
         });
     });
     host.blocking().0.syncs.is_running = submitted.is_ok();

@@ -13,7 +13,7 @@ use ringfort_store::{KeyEvents, Timestamp};
 use super::repair::awaits_sync;
 use super::{GroupReplica, PendingCommand, ReplySink, SuspendedCall};
 use crate::reply::deferred::{KeyWalk, LargeRead};
-use crate::reply::io::{Forwarded, Gathered, ReplyRouter};
+use crate::reply::io::{Forwarded, Gathered, ReplyRouter, UnsyncedReply};
 use crate::reply::limits::ReplyLimits;
 use crate::request::line::CommandLine;
 use crate::request::target::{ConnKey, Waiter};
@@ -155,7 +155,11 @@ fn reply_to_any(io: &mut ReplyRouter, pending: &PendingCommand, args: &Args, rep
         );
     }
     if pending.command.step.is_some() && awaits_sync(args, reply) {
-        return (io.queues.unsynced_replies).push((pending.target, reply.to_vec()));
+        return io.queues.unsynced_replies.push(UnsyncedReply {
+            target: pending.target,
+            reply: reply.to_vec(),
+            after: None,
+        });
     } else if io.has_published {
         return (io.queues.publishers_replies).push((pending.target, reply.to_vec()));
     }

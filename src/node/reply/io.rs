@@ -14,7 +14,7 @@ mod slow_routing;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use ringfort_cluster::{GroupId, MapVersion};
+use ringfort_cluster::{GroupId, Index, MapVersion};
 use ringfort_commands::held_reads::is_outline;
 use ringfort_commands::tally::{ScriptDenial, ScriptReads};
 use ringfort_store::KeyEvents;
@@ -114,13 +114,21 @@ pub struct ReplyRouter {
     slice_ticks: u64,
 }
 
+/// The reply to a step, which waits until a replica has its group's log on disk.
+pub(crate) struct UnsyncedReply {
+    pub target: ReplyTo,
+    pub reply: Vec<u8>,
+    /// The group and its commit index, if the step was applied from an entry.
+    pub after: Option<(GroupId, Index)>,
+}
+
 /// What groups leave for higher subsystems, which drain it at the end of the turn.
 #[derive(Default)]
 pub struct Queues {
     /// Replies to transaction steps.
     pub(crate) step_replies: Vec<StepReply>,
     /// Those that must wait until the log is on disk.
-    pub(crate) unsynced_replies: Vec<(ReplyTo, Vec<u8>)>,
+    pub(crate) unsynced_replies: Vec<UnsyncedReply>,
     /// The replies of applied scripts whose messages are about to be published.
     pub(crate) publishers_replies: Vec<(ReplyTo, Vec<u8>)>,
     /// Slow steps by transaction number. Each precedes its reply in `step_replies`.

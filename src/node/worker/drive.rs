@@ -211,6 +211,7 @@ impl Worker {
         let group = &mut self.cx.groups[place];
         let mut last = group.stored.taken_in.take();
         let mut is_delayed = false;
+        let unsynced_before = self.cx.io.queues.unsynced_replies.len();
         for entry in &self.cx.turn.outputs.committed {
             if group.delays(entry) {
                 is_delayed = true;
@@ -283,6 +284,9 @@ impl Worker {
                 );
             }
             last = Some(entry.index);
+        }
+        for reply in &mut self.cx.io.queues.unsynced_replies[unsynced_before..] {
+            reply.after = Some((group.id, group.replica.committed()));
         }
         if let Some(index) = last {
             group.replica.applied(index);
