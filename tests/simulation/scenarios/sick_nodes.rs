@@ -501,3 +501,24 @@ fn a_new_leader_finishes_the_transactions_that_it_inherits_promptly() {
         assert!(took < SECOND * 2 / 5, "{took} us");
     });
 }
+
+/// Under `everysec`, each step of a two-phase commit waits for a sync. It used to be the leader's.
+#[test]
+fn a_leader_with_a_slow_disk_does_not_delay_a_two_phase_commit() {
+    with_separate_groups(|| {
+        with(|it| it.context.plan.two_phase_machines = u32::MAX);
+        let cluster = whole(TestCluster::start_with(&[("--wal-segment-bytes", "16mb")]));
+        spread_leaders(&cluster, 0);
+        with(|it| it.nodes[0].set_sync_delay(3 * SECOND));
+        let (mut client, now) = (cluster.connect(1), || with(|it| it.context.now()));
+        // So many keys lie in all groups.
+        let keys = Vec::from_iter((0..48).map(|number| format!("key{number}")));
+        let pairs = keys.iter().flat_map(|key| [key.as_str(), "1"]);
+        let command = Vec::from_iter(["MSETNX"].into_iter().chain(pairs));
+        let began = now();
+        assert_eq!(ask(&mut client, &command), ":1");
+        assert_eq!(ask(&mut client, &command), ":0");
+        let took_us = now() - began;
+        assert!((SECOND / 10..2 * SECOND).contains(&took_us), "{took_us}");
+    });
+}
