@@ -105,16 +105,14 @@ impl Losses {
                     && !self.unsound.contains(&(group, **id))
                     && excluded.is_none_or(|it| it.replica != **id)
             };
-            let holds = |half: &[ReplicaId]| {
-                let needed = if half.len() == 2 {
-                    1
-                } else {
-                    half.len() / 2 + 1
-                };
-                half.iter().filter(counts).count() >= needed
-            };
-            holds(&membership.voters)
-                && (membership.outgoing.is_empty() || holds(&membership.outgoing))
+            // A pair can do without one voter, which must be the same in both halves of a joint membership (invariant 15).
+            let halves = [&membership.voters, &membership.outgoing];
+            halves.into_iter().flatten().any(|spared| {
+                halves.iter().all(|half| {
+                    let agrees = |id: &&ReplicaId| counts(id) || half.len() == 2 && *id == spared;
+                    half.is_empty() || half.iter().filter(agrees).count() > half.len() / 2
+                })
+            })
         };
         self.memberships
             .iter()

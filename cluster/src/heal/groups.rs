@@ -248,8 +248,11 @@ impl GroupResets {
         };
         let (voters, all) = (&place.members.voters, Vec::from_iter(place.members.all()));
         if !is_majority(&place.members, is_left) {
-            // The rest of a pair takes over, unless it is the excluded one.
-            if let Some(rest) = voters.iter().find(|id| voters.len() == 2 && is_left(id)) {
+            // The rest of a pair takes over, unless it is the excluded one. In a joint membership, too, only one voter can be excluded.
+            let both_halves = voters.iter().chain(&place.members.outgoing);
+            let gone = BTreeSet::from_iter(both_halves.filter(|id| !is_left(id)));
+            let is_pair = voters.len() == 2 && gone.len() == 1;
+            if let Some(rest) = voters.iter().find(|id| is_pair && is_left(id)) {
                 let exclusion = topology.exclusions().remove(&group);
                 let is_excluded =
                     exclusion.is_some_and(|it| it.binds(place.changed) && it.replica == *rest);

@@ -200,6 +200,19 @@ fn the_rest_of_a_pair_gets_time_to_take_over_when_it_returns() {
 }
 
 #[test]
+fn a_pair_in_a_joint_membership_gets_that_time_only_after_one_loss() {
+    for (lost, after_ms) in [(&[1][..], 30_200), (&[3], 30_200), (&[1, 3], 3_200)] {
+        let mut moving = place(&[1, 2, 3], &[]);
+        moving.members.voters = vec![ReplicaId(2), ReplicaId(3)];
+        moving.members.outgoing = vec![ReplicaId(1), ReplicaId(2)];
+        moving.desired = DesiredPlacement::new(&ids(&[2, 3]), &[]);
+        let mut leader = Leader::new(moving, DISKLESS);
+        leader.lose(lost);
+        assert_eq!(leader.run(60_000), Some(after_ms), "{lost:?}");
+    }
+}
+
+#[test]
 fn a_connected_node_keeps_its_shard_although_its_check_ins_fail() {
     let mut leader = Leader::new(place(&[4], &[]), TEN_SECONDS);
     leader.run(1_000);
