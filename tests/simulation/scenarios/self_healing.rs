@@ -137,7 +137,7 @@ fn a_group_restarts_empty_if_its_last_voter_fails_before_it_reports_the_demotion
         let (status, body) =
             exchange(port, "POST /v1/config", r#"{"set": {"replicas": "1"}}"#).unwrap();
         assert_eq!(status, 200, "{body}");
-        // The groups on a node that are being left to its own replica alone, or to another.
+        // The groups on a node that are shrinking to one voter. `is_own` selects those whose voter is on that node.
         let shrinking = |at: usize, is_own: bool| -> Vec<GroupId> {
             let of = |it: &GroupReplica| {
                 let (voters, outgoing) = (&it.membership.voters, &it.membership.outgoing);

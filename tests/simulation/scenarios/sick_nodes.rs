@@ -502,7 +502,7 @@ fn a_new_leader_finishes_the_transactions_that_it_inherits_promptly() {
     });
 }
 
-/// Under `everysec`, each step of a two-phase commit waits for a sync. It used to be the leader's.
+/// Under `everysec`, each step of a two-phase commit waits until one replica has synced it.
 #[test]
 fn a_leader_with_a_slow_disk_does_not_delay_a_two_phase_commit() {
     with_separate_groups(|| {
@@ -511,7 +511,7 @@ fn a_leader_with_a_slow_disk_does_not_delay_a_two_phase_commit() {
         spread_leaders(&cluster, 0);
         with(|it| it.nodes[0].set_sync_delay(3 * SECOND));
         let (mut client, now) = (cluster.connect(1), || with(|it| it.context.now()));
-        // So many keys lie in all groups.
+        // With 48 keys, the command writes to every group.
         let keys = Vec::from_iter((0..48).map(|number| format!("key{number}")));
         let pairs = keys.iter().flat_map(|key| [key.as_str(), "1"]);
         let command = Vec::from_iter(["MSETNX"].into_iter().chain(pairs));
