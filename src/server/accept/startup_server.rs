@@ -296,10 +296,8 @@ impl EarlyClient {
 
     fn read(&mut self, server: &EarlyServer) -> io::Result<()> {
         let requests = &mut self.handoff.requests;
-        let before = requests.len();
-        requests.resize(before + READ_BYTES, 0);
-        let read = self.stream.try_read(&mut requests[before..]);
-        requests.truncate(before + read.as_ref().copied().unwrap_or(0));
+        requests.reserve(READ_BYTES);
+        let read = self.stream.try_read_buf(requests);
         let limit = server
             .shared
             .settings
