@@ -27,6 +27,8 @@ use crate::os::lock::Lock;
 pub(super) const IDLE_MAX: usize = 4;
 /// How long a request waits for a connection that is in use, before it dials another.
 const SHARING_WAIT: Duration = Duration::from_millis(20);
+/// The same for a periodic request. These often overlap, and a node that is merely short of CPU is no reason to dial.
+const PERIODIC_SHARING_WAIT: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Service {
@@ -191,7 +193,7 @@ impl<'a> Connections<'a> {
 
     async fn ready(&self, repeat: Repeat) -> Result<Loan, DialError> {
         loop {
-            let loan = self.borrow().await?;
+            let loan = self.borrow(repeat).await?;
             if loan.is_fresh || repeat == Repeat::Allowed {
                 return Ok(loan);
             }
@@ -202,8 +204,12 @@ impl<'a> Connections<'a> {
     }
 
     /// An idle connection, or else whichever comes first: a new one, or one that is returned.
-    async fn borrow(&self) -> Result<Loan, DialError> {
-        if let Ok(Some(loan)) = timeout(SHARING_WAIT, self.next_idle()).await {
+    async fn borrow(&self, repeat: Repeat) -> Result<Loan, DialError> {
+        let wait = match (self.key.1, repeat) {
+            (Service::Requests { .. }, Repeat::Allowed) => PERIODIC_SHARING_WAIT,
+            _ => SHARING_WAIT,
+        };
+        if let Ok(Some(loan)) = timeout(wait, self.next_idle()).await {
             return Ok(loan);
         }
         let mut dialing = self.dial();
