@@ -17,9 +17,16 @@ case "$crate" in
 # They search for layouts.
 "tests of ringfort_controller") level=(-C opt-level=1) ;;
 "tests of "*) level=(-C opt-level=0) ;;
-ringfort_backup | ringfort_daemon | ringfort_http | ringfort_import | ringfort_psync) level=(-C opt-level=0) ;;
+ringfort_backup | ringfort_http | ringfort_import | ringfort_psync) level=(-C opt-level=0) ;;
 # This level compiles in about half the time of level 2.
-ringfort_commands | ringfort_search | ringfort_server | ringfort_settings) level=(-C opt-level=z) ;;
+ringfort_commands | ringfort_daemon | ringfort_search | ringfort_server | ringfort_settings) level=(-C opt-level=z) ;;
 esac
+
+# Below level 2, a crate calls the copies of generic functions that its dependencies have made, and some of those are not optimized at all.
+# Each step of an iterator is then a call. The flag against that is unstable; the release build shows that the code needs no unstable feature.
+if [[ -n "$crate" && " $* ${level[*]} " =~ \ opt-level=[1sz]\  && "${level[*]}" != *=0 ]]; then
+    export RUSTC_BOOTSTRAP="$CARGO_CRATE_NAME"
+    level+=(-Z share-generics=no)
+fi
 
 exec "$@" -C debug-assertions=on -C overflow-checks=on "${level[@]}"
