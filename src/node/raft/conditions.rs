@@ -74,16 +74,12 @@ impl Conditions {
         self.avoided.get(&node) == Some(&Impairment::SlowDisk)
     }
 
-    /// Whether a peer's disk is full or slow while this node is well, or their link is known to be bad.
+    /// Whether a peer's disk is full or slow while this node keeps up, or their link is known to be bad.
     pub fn delays_commits(&self, node: NodeId) -> bool {
-        match self.yields_for {
-            None => matches!(
-                self.avoided.get(&node),
-                Some(Impairment::DiskFull | Impairment::SlowDisk)
-            ),
-            Some(Impairment::BadLink) => self.unsteady.contains(&node),
-            Some(_) => false,
-        }
+        use Impairment::{BadLink, DiskFull, SlowDisk, Stalls};
+        let has_bad_disk = matches!(self.avoided.get(&node), Some(DiskFull | SlowDisk));
+        has_bad_disk && !matches!(self.yields_for, Some(DiskFull | SlowDisk | Stalls))
+            || self.yields_for == Some(BadLink) && self.unsteady.contains(&node)
     }
 
     /// Whether a peer would make a better leader than this node.
@@ -297,4 +293,31 @@ fn peers_of(cx: &Context) -> Vec<NodeId> {
     let (topology, me) = (cx.shared.topology.current(), cx.shared.node_id());
     let nodes = topology.nodes.range(me..).chain(topology.nodes.range(..me));
     nodes.map(|it| *it.0).filter(|it| *it != me).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: for ten seconds after its own link was bad, a leader made every write wait for its partner's slow disk.
+    #[test]
+    fn a_slow_disk_delays_commits_unless_this_node_is_slow_too() {
+        use Impairment::*;
+        for (yields_for, delays) in [
+            (None, true),
+            (Some(Recovering), true),
+            (Some(ClockSkew), true),
+            (Some(BadLink), true),
+            (Some(Stalls), false),
+            (Some(SlowDisk), false),
+        ] {
+            let conditions = Conditions {
+                yields_for,
+                avoided: [(NodeId(1), SlowDisk), (NodeId(2), Recovering)].into(),
+                ..Conditions::default()
+            };
+            assert_eq!(conditions.delays_commits(NodeId(1)), delays);
+            assert!(!conditions.delays_commits(NodeId(2)));
+        }
+    }
 }
