@@ -96,11 +96,14 @@ fn find_torn(
     flags: MoreFlags,
     losers: fn(u64) -> Vec<usize>,
 ) -> Option<String> {
-    (0..ROUNDS).find_map(|round| {
+    // Few cuts fall into the window of some bugs.
+    let passes = if PLANTED_BUG.get().is_some() { 5 } else { 1 };
+    (0..passes * ROUNDS).find_map(|number| {
+        let (round, first) = (number % ROUNDS, number * 1000);
         // A learner that is ahead of the voters would need an operator.
         until("the cluster has settled", || cluster.is_settled());
         let mut clients = Vec::from_iter((0..2 * nodes).map(|at| cluster.connect(at % nodes)));
-        load(&mut clients, round * 1000..round * 1000 + 150 + round * 71);
+        load(&mut clients, first..first + 150 + round * 71);
         for at in losers(round) {
             with(|it| it.nodes[at].crash(true, &mut it.context));
         }
