@@ -104,7 +104,7 @@ pub(crate) async fn answer(local: &Local, request: &ReplicaRequest) -> Response 
         return Response::Refused(OVERLOADED.into());
     };
     let (sender, reply) = oneshot::channel();
-    let done = Box::new(move |outcome: Outcome| drop(sender.send(outcome.to_reply())));
+    let done = Box::new(move |outcome: Outcome| drop(sender.send(outcome.into_reply())));
     local.update(|worker| {
         worker.cx.refresh_clock();
         answer_as_replica(worker, request, done);

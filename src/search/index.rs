@@ -180,14 +180,19 @@ impl Index {
 
     /// Whether [`Index::prepare`] has no work.
     pub fn is_prepared(&self, slots: &SlotSet, clock: Clock) -> bool {
+        self.scope(slots).is_some() && !self.has_expired(slots, clock)
+    }
+
+    fn has_expired(&self, slots: &SlotSet, clock: Clock) -> bool {
         let keys = self.due(&self.key_deadlines, slots, clock.shard);
         let fields = self.due(&self.field_deadlines, slots, clock.wall);
-        self.scope(slots).is_some() && keys.chain(fields).next().is_none()
+        keys.chain(fields).next().is_some()
     }
 
     /// Makes a [view](Index::view) of a group's slots possible, and removes their keys and hash fields that have expired by
-    /// its clock. The keyspace may keep them for longer.
-    pub fn prepare(&mut self, slots: &SlotSet, clock: Clock) {
+    /// its clock. The keyspace may keep them for longer. Returns whether there were any.
+    pub fn prepare(&mut self, slots: &SlotSet, clock: Clock) -> bool {
+        let has_expired = self.has_expired(slots, clock);
         for id in Vec::from_iter(self.due(&self.key_deadlines, slots, clock.shard)) {
             self.remove(&self.document(id).key.clone());
         }
@@ -200,6 +205,7 @@ impl Index {
             self.put(&document.key.clone(), content, document.deadline);
         }
         self.add_scope(slots);
+        has_expired
     }
 
     /// As in the keyspace, a key or field is still alive in the millisecond of its deadline.

@@ -106,11 +106,16 @@ impl Steps {
     pub fn of_migration(session: &Session, order: Box<MigrateOrder>) -> Self {
         let mut packing = Packing::default();
         pack(&mut packing, &order);
+        Self::of_command(session, packing, PausedFor::Migration(0, order))
+    }
+
+    /// A transaction whose only command pauses it. Its reply is that command's.
+    pub(super) fn of_command(session: &Session, mut packing: Packing, pause: PausedFor) -> Self {
         Self {
             before: Vec::new(),
             commit: packing.take(false).expect("it has a command"),
             has_scripts_for_one_group: false,
-            paused_for: vec![PausedFor::Migration(0, order)],
+            paused_for: vec![pause],
             after: Vec::new(),
             changes_before: false,
             has_untracked_keys: false,

@@ -4,10 +4,12 @@
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 use ringfort_store::{Databases, SharedDocument, Timestamp};
 
+use super::packed::Packing;
 use super::pauses::{View, VIEWS};
+use super::{Aside, AsideTask, PausedFor, Steps};
 use crate::internal::recording::{self, Progress};
 use crate::run_on::run_on;
-use crate::{registry, Call, CommandFamily, CommandResult, Registered};
+use crate::{registry, Call, CommandFamily, CommandResult, Registered, Session};
 
 /// The arguments of `FT.DROPINDEX index DD`. In a packed transaction, the keys that it deletes follow them.
 pub(super) const DROP_ARGS: usize = 3;
@@ -54,6 +56,24 @@ pub fn deletes_documents(command: &Registered, args: &Args) -> bool {
 /// Whether a client's call may be packed. Further arguments of FT.DROPINDEX would be taken for keys.
 pub fn may_pack(command: &Registered, args: &Args) -> bool {
     is_search(command, args) && (!deletes_documents(command, args) || args.len() == DROP_ARGS)
+}
+
+impl Steps {
+    /// A transaction with only a search, whose call is counted already.
+    pub fn of_search(session: &Session, database: u16, args: OwnedArgs) -> Self {
+        let (mut packing, words) = (Packing::default(), args.as_args());
+        let command = registry().called(&words, None);
+        packing.uncounted();
+        packing.command(database, command.expect("it is a search"), words.from(0));
+        packing.may_find_keys();
+        let search = Aside {
+            place: 0,
+            database,
+            args,
+            task: AsideTask::Run,
+        };
+        Self::of_command(session, packing, PausedFor::Search(search))
+    }
 }
 
 /// Takes the place of a search. The connection replaces its reply.

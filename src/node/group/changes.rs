@@ -115,6 +115,11 @@ impl ChangedKeys {
 }
 
 impl GroupReplica {
+    /// A time at which all applied entries were committed already.
+    pub(crate) fn last_entry_at(&self) -> Monotonic {
+        self.changes.last.at
+    }
+
     fn changed_keys(&mut self) -> &ChangedKeys {
         let (applied, slots) = (self.applied.0, self.slots().len());
         let changes = &mut self.changes;

@@ -2,7 +2,7 @@
 
 pub mod allocator;
 pub mod background;
-pub(crate) mod clock;
+pub mod clock;
 pub(crate) mod lock;
 pub mod loopback;
 pub mod open_files;

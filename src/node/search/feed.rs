@@ -166,11 +166,12 @@ impl Feed {
             self.scan_for_new_indexes(token);
         }
         if changes > 0 {
+            let changed_at = group.last_entry_at();
             let keyspace = group.databases.keyspace_for_indexes(self.database);
             let (mut keys, slots) = (keyspace.take_indexed_changes(), &self.sources[&token].slots);
             keys.retain(|key| slots.contains_key(key));
             for (at, documents) in self.read(keyspace, keys, |_| true) {
-                self.indexes[at].push_changes(documents);
+                self.indexes[at].push_changes(documents, changed_at);
             }
         }
         Some(token)

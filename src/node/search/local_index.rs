@@ -6,12 +6,13 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use ringfort_cluster::SlotSet;
+use ringfort_cluster::{Monotonic, SlotSet};
 use ringfort_search::{Clock, Definition, Index, Summary};
 use tokio::sync::{RwLock, RwLockReadGuard};
 
 use super::queue::{Documents, Queue};
 use crate::os::background::{step_back, NICENESS};
+use crate::os::clock::monotonic_clock;
 use crate::os::lock::Lock;
 use crate::os::pool::ThreadPool;
 
@@ -37,6 +38,8 @@ struct State {
     /// A definition with further fields, to be applied before the queue.
     extension: Option<Arc<Definition>>,
     version: Version,
+    /// No queued or applied change of a document has taken effect later.
+    changed_at: Monotonic,
     is_scheduled: bool,
     /// The rest is as of the last update of the index.
     applied: u64,
@@ -114,9 +117,10 @@ impl LocalIndex {
         self.schedule(&mut state);
     }
 
-    /// Queues changes that become visible together.
-    pub fn push_changes(self: &Arc<Self>, documents: Documents) {
+    /// Queues changes that become visible together, and have taken effect by the time `at`.
+    pub fn push_changes(self: &Arc<Self>, documents: Documents, at: Monotonic) {
         let mut state = self.state.locked();
+        state.changed_at = state.changed_at.max(at);
         state.queue.push_changes(documents);
         state.version.queued += 1;
         self.schedule(&mut state);
@@ -150,10 +154,15 @@ impl LocalIndex {
 
     fn reset(&self, state: &mut State, slots: &SlotSet) {
         state.version.resets += u64::from(state.queue.slots().overlaps(slots));
+        state.changed_at = monotonic_clock();
         let stale = state.queue.forget(slots);
         if !stale.is_empty() {
             self.pool.submit(Box::new(move || drop(stale)));
         }
+    }
+
+    pub fn changed_at(&self) -> Monotonic {
+        self.state.locked().changed_at
     }
 
     pub fn is_congested(&self) -> bool {
@@ -217,10 +226,13 @@ impl LocalIndex {
         let mut index = self.index.blocking_write();
         self.update(&mut index, &slots, usize::MAX, |index| {
             // Other keys may be on another clock.
-            if !is_reset() {
-                demands
-                    .iter()
-                    .for_each(|it| index.prepare(&it.slots, it.clock));
+            if is_reset() {
+                return;
+            }
+            for demand in demands {
+                if index.prepare(&demand.slots, demand.clock) {
+                    self.state.locked().changed_at = monotonic_clock();
+                }
             }
         });
         (!is_reset() && index.outdated() == 0).then(|| index.downgrade())

@@ -28,7 +28,7 @@ use crate::os::pool::{Job, ThreadPool};
 use crate::state::budgets::MemoryBudgets;
 use feed::Feed;
 use local_index::LocalIndex;
-pub use request::{InTransaction, Outcome, ReplicaRequest, Request, Unindexed, Work};
+pub use request::{InTransaction, Outcome, ReplicaRequest, Request, Unindexed, Work, CHANGED};
 pub use ringfort_search::{
     stored_definitions, CursorAnswer, CursorId, CursorRequest, StoredDefinition,
 };

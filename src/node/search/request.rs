@@ -1,11 +1,11 @@
 //! What the node of a client asks of each Raft group in a search, what it gets back, and their encoding in RF.SEARCH.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bincode::config::{standard, Configuration, Limit, LittleEndian, Varint};
 use bincode::{Decode, Encode};
-use ringfort_cluster::{GroupId, SlotSet};
+use ringfort_cluster::{GroupId, Monotonic, SlotSet};
 use ringfort_commands::acl::User;
 use ringfort_commands::{registry, CommandError};
 use ringfort_protocol::replies::ReplyReader;
@@ -15,9 +15,14 @@ use ringfort_search::{
     format, Account, Budget, Definition, KeyFilter, Part, Pass, Query, Statistics, Summary, View,
 };
 
+use crate::os::clock::monotonic_clock;
+
 const ENCODING: Configuration<LittleEndian, Varint, Limit<{ 2 << 30 }>> = standard().with_limit();
 
 pub(super) const BUILDING: &str = "the index is still being built; FT.INFO shows the progress";
+
+/// The error of a part that cannot prove what its documents were at the search's instant. No client gets it.
+pub const CHANGED: &str = "RF.CHANGED the documents have changed during the search";
 
 pub struct Request {
     pub database: u16,
@@ -31,6 +36,10 @@ pub struct Request {
     /// Counts the rows that this node has for it.
     pub memory: Arc<Account>,
     pub transaction: Option<Arc<InTransaction>>,
+    /// The instant at which a search without locks takes effect. At another node than the client's, when the request has arrived.
+    pub instant: Option<Monotonic>,
+    /// At such a node: when the index that was searched had last changed, if that matters.
+    pub last_change: OnceLock<Monotonic>,
 }
 
 /// For a search within a transaction, which has locked all groups.
@@ -74,7 +83,7 @@ pub enum Outcome {
     Failed(String),
     /// This replica cannot answer now, for this reason.
     Retry(String),
-    /// The reply to an RF.SEARCH. [Decoding](Outcome::decoded) a large one takes time.
+    /// The reply to an RF.SEARCH. [Decoding](Request::decode) a large one takes time.
     Encoded(Vec<u8>),
 }
 
@@ -89,6 +98,8 @@ pub(super) struct WireRequest {
     pub timeout: Duration,
     /// Requires [`Capability::SEARCH_IN_TRANSACTIONS`].
     pub transaction: Appended<Option<Arc<InTransaction>>>,
+    /// Whether the outcome is to be followed by the age of the index, in microseconds.
+    pub wants_age: Appended<bool>,
 }
 
 /// Asks a particular replica of a group, as a control request. The response is that to an RF.SEARCH.
@@ -133,6 +144,7 @@ impl WireRequest {
             rights: request.rights.clone(),
             timeout: request.deadline.saturating_duration_since(Instant::now()),
             transaction: Appended(request.transaction.clone()),
+            wants_age: Appended(request.instant.is_some()),
         };
         let mut bytes = format::HEADER.to_vec();
         bincode::encode_into_std_write(wire, &mut bytes, ENCODING)
@@ -161,12 +173,33 @@ impl Request {
         self.transaction.as_ref()?.unindexed.as_ref()
     }
 
+    /// Whether documents that have last changed at this time may have been different at the search's instant.
+    pub(super) fn precedes(&self, change: Monotonic) -> bool {
+        (self.instant).is_some_and(|it| it <= change) && !planted!(SearchIgnoresChanges)
+    }
+
+    /// Encodes an outcome for the node of the client.
+    pub(super) fn encode(&self, outcome: &Outcome) -> Outcome {
+        let age_us = (self.last_change.get()).map(|it| monotonic_clock().since_us(*it));
+        Outcome::Encoded(reply_of((outcome, age_us)))
+    }
+
     /// Decodes an outcome from another node, and counts its part.
     pub fn decode(&self, outcome: Outcome) -> Outcome {
-        if !matches!(outcome, Outcome::Encoded(_)) {
+        let Outcome::Encoded(reply) = outcome else {
             return outcome;
+        };
+        let arrived = monotonic_clock();
+        let decoded = (ReplyReader::new(&reply).bulk())
+            .and_then(|it| bincode::decode_from_slice(it, ENCODING).ok());
+        let Some(((outcome, Appended::<Option<u64>>(age_us)), _)) = decoded else {
+            return Outcome::of_error(&reply);
+        };
+        // The other node's clock may run faster.
+        let change = age_us.map(|it| Monotonic(arrived.0.saturating_sub(it / 10 * 9)));
+        if change.is_some_and(|it| self.precedes(it)) {
+            return Outcome::Failed(CHANGED.into());
         }
-        let outcome = outcome.decoded();
         if let Outcome::Part(part) = &outcome {
             // Merging frees what other parts have too, and checks the rest.
             let _ = self.memory.hold(part.bytes() as usize);
@@ -251,22 +284,17 @@ impl Outcome {
         }
     }
 
-    pub fn to_reply(&self) -> Vec<u8> {
-        let mut out = Vec::new();
-        let mut reply = Reply::new(&mut out, Proto::Resp2);
-        reply.bulk(
-            &bincode::encode_to_vec(self, ENCODING).expect("encoding into memory cannot fail"),
-        );
-        out
+    pub fn into_reply(self) -> Vec<u8> {
+        match self {
+            Self::Encoded(reply) => reply,
+            outcome => reply_of(outcome),
+        }
     }
+}
 
-    fn decoded(self) -> Self {
-        let Self::Encoded(reply) = self else {
-            return self;
-        };
-        let decoded = ReplyReader::new(&reply)
-            .bulk()
-            .and_then(|it| bincode::decode_from_slice(it, ENCODING).ok());
-        decoded.map_or_else(|| Self::of_error(&reply), |it| it.0)
-    }
+fn reply_of(value: impl Encode) -> Vec<u8> {
+    let bytes = bincode::encode_to_vec(value, ENCODING).expect("encoding into memory cannot fail");
+    let mut out = Vec::new();
+    Reply::new(&mut out, Proto::Resp2).bulk(&bytes);
+    out
 }

@@ -13,12 +13,12 @@ use ringfort_search::{Clock, Definition, Index, Part, TIMED_OUT};
 use ringfort_store::{Keyspace, SharedDocument, Timestamp};
 
 use super::local_index::{Demand, LocalIndex};
-use super::request::{ReplicaRequest, WireRequest, BUILDING};
+use super::request::{ReplicaRequest, WireRequest, BUILDING, CHANGED};
 use super::{Outcome, Request, SearchHost, Work, WorkerSearch, SCAN_SLICE_NS};
 use crate::context::{Context, LocalRead};
-use crate::os::reached;
-
 use crate::group::position::Position;
+use crate::os::clock::monotonic_clock;
+use crate::os::reached;
 use crate::request::invocation::Invocation;
 use crate::request::target::ReplyTo;
 
@@ -146,7 +146,7 @@ pub(crate) fn answer<H: SearchHost>(
         post: Some(poster::<H>(host.cx())),
         target,
     };
-    let done = Box::new(move |outcome: Outcome| reply.send(outcome.to_reply()));
+    let done = Box::new(move |outcome: Outcome| reply.send(outcome.into_reply()));
     answer_wire(
         host,
         invocation.database,
@@ -192,11 +192,14 @@ fn answer_wire(host: &mut impl SearchHost, database: u16, group: GroupId, wire: 
         deadline: Instant::now() + wire.timeout,
         memory: search.node.account(cx.live.maxmemory_bytes),
         transaction,
+        instant: wire.wants_age.0.then(monotonic_clock),
+        last_change: Default::default(),
     });
     let (node, asked) = (search.node.clone(), request.clone());
     let run = move |found: Result<Ready, Outcome>| match found {
         Ok(ready) => node.spawn(Box::new(move || {
-            done(ready.run(&request, wire.arguments, Part::default()))
+            let outcome = ready.run(&request, wire.arguments, Part::default());
+            done(request.encode(&outcome))
         })),
         Err(outcome) => done(outcome),
     };
@@ -383,10 +386,18 @@ impl Ready {
         }
         let outcome = match self {
             Self::Indexed(Indexed { index, demands }) => {
-                let Some(index) = index.read(&demands) else {
+                let Some(snapshot) = index.read(&demands) else {
                     return Outcome::retry(BUILDING);
                 };
-                let mut view = index.view(demands.iter().map(|it| &it.slots));
+                // The only group needs no proof: the search takes effect when that is read.
+                if request.instant.is_some() && demands[0].slots != SlotSet::all() {
+                    let change = index.changed_at();
+                    if request.precedes(change) {
+                        return Outcome::Failed(CHANGED.into());
+                    }
+                    request.last_change.get_or_init(|| change);
+                }
+                let mut view = snapshot.view(demands.iter().map(|it| &it.slots));
                 view.remove(request.replaced());
                 request.run(arguments, &view, earlier)
             }

@@ -43,7 +43,7 @@ proptest! {
                 }
                 _ => {
                     let (now, groups) = (Timestamp(b.into()), [quarters(a & 3), quarters(a & 12)]);
-                    groups.iter().for_each(|it| index.prepare(it, Clock { shard: now, wall: now }));
+                    groups.iter().for_each(|it| _ = index.prepare(it, Clock { shard: now, wall: now }));
                     model.retain(|key, it| !is_inside(key) || it.as_ref().and_then(|it| it.deadline).is_none_or(|at| at >= now));
                     let mut alone = Index::new(definition.clone());
                     apply(&mut alone, model.clone().into_iter().filter(|it| is_inside(&it.0)));

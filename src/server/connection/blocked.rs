@@ -15,7 +15,7 @@ use ringfort_node::reply::outbox::Outbox;
 use ringfort_node::{planted, Pending, UnblockReason};
 
 use super::Connection;
-use crate::deferred::{pending, search, wait_replicas};
+use crate::deferred::{pending, wait_replicas};
 
 #[cfg(test)]
 mod tests;
@@ -103,6 +103,7 @@ impl Connection {
             Pending::Watch => self.watch().await,
             Pending::Steps => self.run_steps().await,
             Pending::Info(args) => self.run_info(&args).await,
+            Pending::Search(database, args) => self.search(database, args).await,
             Pending::Migrate(order) => self.migrate(order).await,
             Pending::UnknownScript(args) => self.call_script(&args).await,
             Pending::Redirect(tracking) => self.redirect(tracking).await,
@@ -147,9 +148,6 @@ impl Connection {
     }
 
     pub(super) async fn run_deferred(&self, pending: Pending) -> Vec<u8> {
-        if let Pending::Search(database, args) = &pending {
-            return Box::pin(search::run(&self.local, &self.session, *database, args)).await;
-        }
         pending::run_deferred(&self.local, &self.handle.client, self.handle.conn, pending).await
     }
 

@@ -9,6 +9,7 @@ use std::task::Poll;
 use ringfort_control_plane::script_copies::fetch;
 use ringfort_node::notify::catch_up;
 use ringfort_node::notify::monitor::report_transaction;
+use ringfort_node::os::reached;
 use ringfort_node::scripting::{scripts, sharing::parse_sha};
 use ringfort_node::txn::exec_messages;
 use ringfort_node::txn::multi::{self, ExecHost};
@@ -176,6 +177,17 @@ impl Connection {
     /// MIGRATE outside a transaction.
     pub(super) async fn migrate(&mut self, order: Box<MigrateOrder>) -> Vec<u8> {
         self.session.steps = Some(Box::new(Steps::of_migration(&self.session, order)));
+        self.steps_boxed().await
+    }
+
+    /// An FT.* command that is not part of a commit.
+    pub(super) async fn search(&mut self, database: u16, args: OwnedArgs) -> Vec<u8> {
+        let unlocked = Box::pin(search::run(&self.local, &self.session, database, &args));
+        if let Some(reply) = unlocked.await {
+            return reply;
+        }
+        reached("searches that have locked", 1);
+        self.session.steps = Some(Box::new(Steps::of_search(&self.session, database, args)));
         self.steps_boxed().await
     }
 
@@ -348,6 +360,7 @@ impl Connection {
                 self.run_deferred(Pending::Acknowledged(asked)).await
             }
             Some(Pending::Steps) => self.steps_boxed().await,
+            Some(Pending::Search(database, args)) => self.search(database, args).await,
             Some(Pending::Info(args)) => self.run_info(&args).await,
             Some(Pending::Redirect(tracking)) => self.redirect(tracking).await,
             Some(Pending::Login(args)) => self.log_in(&args).await,

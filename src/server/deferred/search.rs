@@ -8,6 +8,7 @@ mod transaction;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ringfort_cluster::Monotonic;
 use ringfort_control_plane::metadata::functions::{submit, sync_with_leader};
 use ringfort_node::api::{OperatorRequest, Packed};
 use ringfort_node::search::{Outcome, Request, Work};
@@ -39,14 +40,22 @@ struct Search<'a> {
     proto: Proto,
     /// Set if it is part of a transaction.
     place: Option<&'a Place<'a>>,
+    /// Set if it has to see all groups as they were at this time.
+    instant: Option<Monotonic>,
 }
 
-/// Runs the command and returns its reply.
-pub async fn run(local: &Local, session: &Session, database: u16, args: &OwnedArgs) -> Vec<u8> {
+/// Runs the command and returns its reply. `None` for a search whose documents keep changing: it has to run as a transaction.
+pub async fn run(
+    local: &Local,
+    session: &Session,
+    database: u16,
+    args: &OwnedArgs,
+) -> Option<Vec<u8>> {
     let search = Search::new(local, session, database, args);
-    let reply = search.reply().await;
+    let result = Some(search.run().await).filter(|it| !queries::has_changed(it))?;
+    let reply = search.reply_of(result);
     search.count(&reply, search.began.elapsed());
-    reply
+    Some(reply)
 }
 
 /// Has the meta leader apply an FT.* command or a flush to the definitions, and returns the reply.
@@ -98,6 +107,7 @@ impl<'a> Search<'a> {
             began: Instant::now(),
             proto: session.proto,
             place: None,
+            instant: None,
         }
     }
 
@@ -106,8 +116,11 @@ impl<'a> Search<'a> {
     }
 
     async fn reply(&self) -> Vec<u8> {
-        let reply = self.run().await;
-        reply.unwrap_or_else(|error| written(self.proto, |reply| error.write(reply)).0)
+        self.reply_of(self.run().await)
+    }
+
+    fn reply_of(&self, result: Result<Vec<u8>>) -> Vec<u8> {
+        result.unwrap_or_else(|error| written(self.proto, |reply| error.write(reply)).0)
     }
 
     async fn run(&self) -> Result<Vec<u8>> {
@@ -315,6 +328,8 @@ impl<'a> Search<'a> {
             rights: user.and_then(|it| it.rights()).map(<[u8]>::to_vec),
             deadline: self.deadline(query),
             memory: self.account(),
+            instant: self.instant,
+            last_change: Default::default(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Searches beside writes. Each shard has a document whose counter only grows, so a search must return at least the value
 //! that was acknowledged or seen before it began. Other documents are deleted or expire, and must not come back.
+//! A search sees all groups at one instant, so it finds the same counter in the documents that are only incremented together.
 //! In a transaction, a search must agree exactly with the commands around it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +15,8 @@ use crate::context::Context;
 const CREATE: &str = "FT.CREATE idx PREFIX 1 found LANGUAGE_FIELD g SCHEMA n NUMERIC t TEXT g TAG v VECTOR HNSW 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2";
 /// The counter of a short-lived document, which every search matches.
 const HIGH: i64 = 1_000_000;
+/// Begins the keys of the documents that are only incremented together.
+const TWIN: &str = "foundtwin";
 
 #[derive(Default)]
 pub struct Searches {
@@ -104,15 +107,11 @@ impl Searches {
                 lines(&[format!("HINCRBY {one} n 1")]),
                 SearchCall::Increment(vec![one]),
             ),
-            4 | 5 => {
-                let increments: Vec<_> = tags
-                    .iter()
-                    .map(|it| format!("HINCRBY {} n 1", key(it)))
-                    .collect();
-                (
-                    atomically(&increments, rng),
-                    SearchCall::Increment(tags.iter().map(key).collect()),
-                )
+            drawn @ (4 | 5) => {
+                let prefix = if drawn == 4 { "found" } else { TWIN };
+                let keys = Vec::from_iter(tags.iter().map(|it| format!("{prefix}{{{it}}}")));
+                let increments = Vec::from_iter(keys.iter().map(|it| format!("HINCRBY {it} n 1")));
+                (atomically(&increments, rng), SearchCall::Increment(keys))
             }
             6 => (
                 lines(&[create, format!("DEL {brief}")]),
@@ -285,6 +284,7 @@ impl Searches {
                 if Some(self.check(known, rows)? as i64) != total.number() {
                     return Err("a search has miscounted its results".into());
                 }
+                check_twins(rows)?;
                 context.count("searches checked", 1);
             }
             (SearchCall::Page(cursor), Reply::Array(page)) => {
@@ -424,6 +424,22 @@ fn check_instant(
     }
     context.count("searches in MULTI checked", 1);
     Ok(())
+}
+
+fn check_twins(rows: &[Reply]) -> Result<(), String> {
+    let counters = BTreeSet::from_iter(rows.iter().filter_map(|row| match row {
+        Reply::Array(fields) => match &fields[..] {
+            [.., Reply::Text(key), _, value] if key.starts_with(TWIN) => value.number(),
+            _ => None,
+        },
+        _ => None,
+    }));
+    match counters.len() > 1 {
+        true => Err(format!(
+            "a search has seen half of a transaction: {counters:?}"
+        )),
+        false => Ok(()),
+    }
 }
 
 fn check_tags(known: &Known, tags: &[Reply]) -> Result<(), String> {

@@ -2,6 +2,8 @@
 
 use std::io::Write;
 
+use ringfort::node::os::simulated::PLANTED_BUG;
+
 use super::support::{
     ask, connect_to, next_reply, sleep, until, whole, with_separate_groups, TestCluster,
     TestConnection,
@@ -64,6 +66,52 @@ fn a_key_that_moves_between_the_groups_of_a_master_is_always_found_once() {
         own.retain(|it| ask(&mut client, &["DEL", it]) == ":0");
         assert!(own.len() > 3 && cluster.leads(0) > 1, "{own:?}");
         while_renaming(&cluster, &own, || expect_one_key(&mut client, &mut turn));
+    });
+}
+
+/// Renames the only document through all groups, in bursts of which some outlast a search's attempts without locks. Returns the first
+/// search that has not found it once.
+fn find_wrong_search() -> Option<String> {
+    let (cluster, _) = TestCluster::start_four(&[("--auto-split", "no")]);
+    let (mut mover, mut client, names) = (cluster.connect(1), cluster.connect(0), names());
+    let create = ["FT.CREATE", "idx", "SCHEMA", "n", "NUMERIC"];
+    assert_eq!(ask(&mut mover, &create), "+OK");
+    assert_eq!(ask(&mut mover, &["HSET", &names[0], "n", "1"]), ":1");
+    let (mut steps, mut searches) = (0.., 0);
+    for burst in (0..60).map(|it| 1 + it % 20) {
+        for step in steps.by_ref().take(burst) {
+            let [from, to] = [step, step + 1].map(|it| &names[it % names.len()]);
+            // WAIT keeps them from sharing a commit.
+            let line = format!("RENAME {from} {to}\r\nWAIT 0 0\r\n");
+            mover.0.get_mut().write_all(line.as_bytes()).unwrap();
+        }
+        for _ in 0..burst {
+            let reply = whole(&mut client, &["FT.SEARCH", "idx", "*", "NOCONTENT"]);
+            if !reply.starts_with("*2 :1 name:") {
+                return Some(reply);
+            }
+            searches += 1;
+        }
+        for _ in 0..burst {
+            assert_eq!([(); 2].map(|()| next_reply(&mut mover))[0], "+OK");
+        }
+    }
+    let stats = whole(&mut client, &["INFO", "commandstats"]).to_lowercase();
+    let counted = format!("ft.search:calls={searches},");
+    assert!(stats.contains(&counted), "{counted} {stats}");
+    None
+}
+
+#[test]
+fn a_search_finds_a_document_that_moves_between_groups_once() {
+    with_separate_groups(|| assert_eq!(find_wrong_search(), None));
+}
+
+#[test]
+fn a_search_that_reads_each_group_at_its_own_instant_is_found() {
+    with_separate_groups(|| {
+        PLANTED_BUG.get_or_init(|| "SearchIgnoresChanges");
+        assert!(find_wrong_search().is_some());
     });
 }
 

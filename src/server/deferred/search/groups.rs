@@ -8,7 +8,7 @@ use ringfort_cluster::{GroupId, GroupMap};
 use ringfort_control_plane::replica_search;
 use ringfort_node::os::tasks::{join_all, join_bounded};
 use ringfort_node::search::serve::{ask_here, ask_leader, delete_keys, Done, Ready};
-use ringfort_node::search::{Outcome, Request, Work};
+use ringfort_node::search::{Outcome, Request, Work, CHANGED};
 use ringfort_node::Local;
 use ringfort_node::{CommandError, Worker};
 use ringfort_search::{unknown_index, Part, Result, CROWDED, TIMED_OUT, TOO_LARGE};
@@ -209,7 +209,11 @@ async fn ask(
                 continue;
             };
             let other = decoded(local, request, sent).await;
-            if !other.is_unbuilt() && !matches!(other, Outcome::Retry(_) | Outcome::Failed(_)) {
+            let is_answer = match &other {
+                Outcome::Failed(text) => text == CHANGED,
+                other => !other.is_unbuilt() && !matches!(other, Outcome::Retry(_)),
+            };
+            if is_answer {
                 return Err(other);
             }
         }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use ringfort_node::search::{Outcome, Request, Work};
+use ringfort_node::os::clock::monotonic_clock;
+use ringfort_node::search::{Outcome, Request, Work, CHANGED};
+use ringfort_node::{capability::Capability, CommandError};
 use ringfort_protocol::Reply;
 use ringfort_search::{
     Account, Budget, Definition, Part, Pass, Query, Result, Statistics, Table, CROWDED,
@@ -15,6 +17,13 @@ use super::{Place, Search, UNEXPECTED};
 
 /// Attempts in which a search finds the memory taken, before it tries with less. Idle cursors do not free theirs.
 const CROWDED_ATTEMPTS_MAX: usize = 3;
+
+/// Attempts in which documents change meanwhile, before a search locks the groups.
+const UNLOCKED_ATTEMPTS_MAX: usize = 3;
+
+pub fn has_changed<T>(result: &Result<T>) -> bool {
+    result.as_ref().is_err_and(|it| it.text() == CHANGED)
+}
 
 pub fn lacks_memory<T>(result: &Result<T>) -> bool {
     result
@@ -47,12 +56,26 @@ impl Search<'_> {
         .await?
     }
 
+    /// Fails with [`CHANGED`] if it needs locks to see all groups at one instant.
     pub(super) async fn query(&self, query: Arc<Query>) -> Result<Vec<u8>> {
-        query.note_use();
         if let Some(pass) = query.cursor_pass() {
+            query.note_use();
             return self.open_cursor(self.find(&query, pass).await?).await;
         }
-        let table = self.find(&query, Pass::Whole).await?;
+        let can_lock = (self.local.worker.lock().cx).has(Capability::SEARCH_IN_TRANSACTIONS);
+        for _ in 0..UNLOCKED_ATTEMPTS_MAX {
+            let instant = (can_lock && self.place.is_none()).then(monotonic_clock);
+            let result = Self { instant, ..*self }.query_once(&query).await;
+            if !has_changed(&result) {
+                query.note_use();
+                return result;
+            }
+        }
+        Err(CommandError::Fixed(&CHANGED))
+    }
+
+    async fn query_once(&self, query: &Arc<Query>) -> Result<Vec<u8>> {
+        let table = self.find(query, Pass::Whole).await?;
         let (out, keys) = self
             .write(self.with_fields(table, false).await?, Vec::new())
             .await?;
