@@ -88,6 +88,8 @@ impl Capability {
     pub const PUBLISH_TIMES: Self = Self::since(12);
     /// Workers confirm on request that they have published the messages of their commits.
     pub const CATCH_UPS: Self = Self::since(12);
+    /// The workers that receive a message agree on its place among the others.
+    pub const ORDERED_MESSAGES: Self = Self::since(12);
     /// Nodes know which of each other's subscribers came by a replica port.
     pub const REPLICA_PORT_INTERESTS: Self = Self::since(12);
     /// RF.SIZES. Before, INFO counts the keys of the node's own replicas.

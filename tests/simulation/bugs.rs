@@ -174,6 +174,10 @@ bugs! {
     LockedCommandOvertaken,
     /// PUBLISH is answered before its message has reached the other nodes.
     PublishAnsweredEarly,
+    /// Each worker delivers messages as they arrive.
+    MessagesInOrderOfArrival,
+    /// A search takes each group's documents as it finds them.
+    SearchIgnoresChanges,
     /// Each group runs its part of a DEL by itself.
     DeleteInParts,
 

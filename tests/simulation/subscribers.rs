@@ -3,7 +3,8 @@
 //! it must also get a message before any that was published after the reply to it. A PUBLISH that gets an error leaves no gap.
 //!
 //! Each subscription has its own channel. On a shared one, it could get a message that was sent for
-//! an earlier subscriber, before the publisher's node has learned of the new one.
+//! an earlier subscriber, before the publisher's node has learned of the new one. So on the shared channel, the only check is
+//! that both subscribers get their common messages in the same order.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,6 +18,7 @@ use crate::plan::SECOND;
 /// The first command of each client. The others publish.
 const SUBSCRIPTIONS: [&str; 2] = ["SUBSCRIBE", "PSUBSCRIBE"];
 const CLIENTS: usize = 4;
+const SHARED: &str = "shared";
 
 #[derive(Default)]
 pub struct Subscribers {
@@ -26,6 +28,8 @@ pub struct Subscribers {
     refused: BTreeSet<String>,
     /// The gaps whose messages may yet turn out to have been refused.
     gaps: Vec<Gap>,
+    /// By two subscribers' connections: where each has got the last message that both have.
+    last_common: BTreeMap<[u64; 2], [usize; 2]>,
 }
 
 struct Gap {
@@ -50,6 +54,8 @@ struct Connection {
     acknowledged: Option<(String, u64)>,
     /// What that was when each message was published.
     predecessors: BTreeMap<String, (String, u64)>,
+    /// The messages of the shared channel, each with the number of those before it.
+    shared: BTreeMap<String, usize>,
 }
 
 impl Subscribers {
@@ -78,6 +84,7 @@ impl Subscribers {
                 unanswered: VecDeque::new(),
                 acknowledged: None,
                 predecessors: BTreeMap::new(),
+                shared: BTreeMap::new(),
             }
         });
         let (message, mut bytes) = (
@@ -86,10 +93,14 @@ impl Subscribers {
         );
         match SUBSCRIPTIONS.get(client) {
             Some(name) if connection.sent == 0 => {
-                encode(&[*name, &connection.number.to_string()], &mut bytes)
+                encode(&[*name, &connection.number.to_string(), SHARED], &mut bytes)
             }
             Some(_) => {}
             None => {
+                if !context.rng.one_in(3) {
+                    encode(&["PUBLISH", SHARED, &message], &mut bytes);
+                    connection.unanswered.push_back((connection.sent, None));
+                }
                 for (channel, is_confirmed) in channels {
                     encode(&["PUBLISH", &channel.to_string(), &message], &mut bytes);
                     connection
@@ -138,7 +149,14 @@ impl Subscribers {
                 Reply::Int(_) => context.check(self.note_published(&mut connection, is_calm)),
                 Reply::Array(parts) => {
                     connection.is_confirmed = true;
-                    if let Some(Reply::Text(message)) = parts.last() {
+                    let [.., Reply::Text(channel), Reply::Text(message)] = &parts[..] else {
+                        continue;
+                    };
+                    if channel == SHARED {
+                        let is_common = self.note_shared(&mut connection, message);
+                        context.count("messages in one order", (is_common == Ok(true)).into());
+                        context.check(is_common.map(drop));
+                    } else {
                         context.count("messages in order", 1);
                         let is_checked = connection.predecessors.contains_key(message);
                         context.count("acknowledged messages in order", is_checked.into());
@@ -150,6 +168,24 @@ impl Subscribers {
         }
         self.connections[client] = Some(connection);
         context.check(self.check_gaps());
+    }
+
+    /// Returns whether the other subscriber has the message too.
+    fn note_shared(&mut self, subscriber: &mut Connection, message: &str) -> Result<bool, String> {
+        let here = (subscriber.number, subscriber.shared.len());
+        subscriber.shared.insert(message.into(), here.1);
+        let mut others = self.connections.iter().flatten();
+        let Some(there) = others.find_map(|it| Some((it.number, *it.shared.get(message)?))) else {
+            return Ok(false);
+        };
+        let both = [here.min(there), here.max(there)];
+        let places = both.map(|it| it.1);
+        match self.last_common.insert(both.map(|it| it.0), places) {
+            Some(last) if last[0] > places[0] || last[1] > places[1] => Err(format!(
+                "two subscribers get {message:?} and another message in different orders"
+            )),
+            _ => Ok(true),
+        }
     }
 
     /// A gap is a fault once its publisher can get no error for its first message.

@@ -72,7 +72,7 @@ async fn transfer_all(shared: &Arc<Shared>, deadline: Instant) -> Option<usize> 
     }
 }
 
-/// Waits until no other node expects a response or sends more commands. If all groups were
+/// Waits until no other node expects a response or a keyspace event, or sends more commands. If all groups were
 /// transferred, any that have come back are transferred again.
 async fn await_release(shared: &Arc<Shared>, leads_nothing: bool) {
     let deadline = Instant::now() + RELEASE_TIMEOUT;
@@ -80,7 +80,8 @@ async fn await_release(shared: &Arc<Shared>, leads_nothing: bool) {
         let poll = |there: &mut Worker| {
             (
                 raft::handover::groups_remaining(there),
-                there.forwarding.handshake.unreleased(),
+                there.forwarding.handshake.unreleased()
+                    + there.host.notifier.pubsub.unattended_batches(),
             )
         };
         match sum_over_workers(shared, deadline, poll).await {

@@ -69,7 +69,6 @@ impl NodeHost {
         Self {
             notifier: Notifier {
                 catch_ups: Default::default(),
-                marks: Default::default(),
                 interests: shared.interests.clone(),
                 trackers: shared.trackers.clone(),
                 event_setting: shared.events.clone(),

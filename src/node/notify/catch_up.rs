@@ -2,7 +2,7 @@
 //! "Messages").
 //!
 //! The messages of scripts, transactions and keyspace events leave after their commit. So the subscriber's worker asks every worker of
-//! the cluster. Each answers on the path that its messages take, once it has published those of the commits that it had begun.
+//! the cluster. Each answers once it has published the messages of the commits that it had begun, and these are delivered.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -34,6 +34,8 @@ struct Request {
     since: Monotonic,
     /// Of the commits between the request before it and this one.
     debt: Weak<()>,
+    /// Once that is paid: the last batch of messages by then.
+    batch: Option<u64>,
 }
 
 impl CatchUps {
@@ -100,6 +102,7 @@ pub(super) fn on_request(worker: &mut impl NotifyHost, node: NodeId, id: u64) {
             id,
             since,
             debt,
+            batch: None,
         });
         links.cx.flush_wanted = true;
     });
@@ -108,13 +111,19 @@ pub(super) fn on_request(worker: &mut impl NotifyHost, node: NodeId, id: u64) {
 /// To be called at the end of a turn, after its keyspace events.
 #[cold]
 pub(crate) fn answer(worker: &mut impl NotifyHost) {
+    let (notifier, links) = worker.notifier();
+    let (own, now) = (links.cx.shared.node_id(), links.cx.monotonic());
+    // A stalled commit delays subscribers only once.
+    let is_paid = |it: &&mut Request| {
+        it.debt.strong_count() == 0 || now.since_us(it.since) > BARRIER_TIMEOUT_US / 2
+    };
+    for request in notifier.catch_ups.waiting.iter_mut().take_while(is_paid) {
+        (request.batch).get_or_insert(notifier.pubsub.outgoing.last_id());
+    }
     loop {
-        let (notifier, links) = worker.notifier();
-        let (own, now) = (links.cx.shared.node_id(), links.cx.monotonic());
-        // A stalled commit delays subscribers only once.
-        let is_over = |it: &&Request| {
-            it.debt.strong_count() == 0 || now.since_us(it.since) > BARRIER_TIMEOUT_US / 2
-        };
+        let notifier = worker.notifier().0;
+        let is_over =
+            |it: &&Request| (it.batch).is_some_and(|id| notifier.pubsub.outgoing.has_finished(id));
         let waiting = &mut notifier.catch_ups.waiting;
         let Some(&Request { node, id, .. }) = waiting.front().filter(is_over) else {
             return run_actions(worker);

@@ -27,15 +27,20 @@ pub enum Gap {
 #[derive(Default)]
 pub struct Gaps(pub(super) BTreeMap<Receiver, Gap>);
 
-impl Gaps {
-    pub(super) fn note_dropped(&mut self, to: Receiver, topic: Topic, channel: &[u8]) {
-        let gap = self.0.entry(to).or_insert(Gap::Channels(Vec::new()));
-        match gap {
-            Gap::Channels(all) if all.iter().any(|it| (it.0, &it.1[..]) == (topic, channel)) => {}
-            Gap::Channels(all) if all.len() < CHANNELS_MAX && channel.len() <= NAME_BYTES_MAX => {
+impl Default for Gap {
+    fn default() -> Self {
+        Self::Channels(Vec::new())
+    }
+}
+
+impl Gap {
+    pub(super) fn add(&mut self, topic: Topic, channel: &[u8]) {
+        match self {
+            Self::Channels(all) if all.iter().any(|it| (it.0, &it.1[..]) == (topic, channel)) => {}
+            Self::Channels(all) if all.len() < CHANNELS_MAX && channel.len() <= NAME_BYTES_MAX => {
                 all.push((topic, channel.into()));
             }
-            _ => *gap = Gap::All,
+            _ => *self = Self::All,
         }
     }
 }

@@ -3,6 +3,7 @@
 //! [`PubSub`] and [`Caches`] decide who gets which message, and queue actions. This file executes
 //! those actions, and passes them the notifications from other nodes.
 
+mod batches;
 pub mod catch_up;
 pub(crate) mod event_setting;
 pub(crate) mod events;
@@ -14,7 +15,6 @@ pub(crate) mod pubsub;
 pub(crate) mod script_messages;
 pub mod tracking;
 pub(crate) mod wire;
-pub(crate) mod worker_marks;
 
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
@@ -29,10 +29,11 @@ use crate::clients::OpenConn;
 use crate::context::{Context, Dispatcher};
 use crate::forward::LinkContext;
 use crate::peer::PeerWorker;
-use crate::reply::io::{ChangedBy, Message, Published};
+use crate::reply::io::{BatchId, ChangedBy, Message, Published};
 use crate::reply::pieces::FanOut;
 use crate::request::caller::Caller;
 use crate::request::target::{ConnKey, ReplyTo};
+pub(crate) use batches::{end_batch, take_message};
 use gaps::{Gap, Gaps, Receiver};
 pub(crate) use held::follow_lease;
 use pubsub::{Ack, PubSub, PubsubAction};
@@ -50,7 +51,6 @@ pub struct Notifier {
     pub caches: Caches,
     pub gaps: Gaps,
     pub(crate) catch_ups: catch_up::CatchUps,
-    pub(crate) marks: worker_marks::WorkerMarks,
     /// Set while the node lacks its metadata lease.
     pub(crate) held: Option<held::HeldMessages>,
     // Shared with the other workers.
@@ -144,8 +144,10 @@ fn run_pubsub_action(worker: &mut impl NotifyHost, action: PubsubAction) {
             }
         }
         PubsubAction::Barrier(node, id) => send(&mut links, node, &NotifyRecord::Barrier(id)),
-        PubsubAction::ToNode(node, published) => pass_on(worker, Receiver::Node(node), published),
-        PubsubAction::ToWorker(to, published) => pass_on(worker, Receiver::Worker(to), published),
+        PubsubAction::Post(published, to) => batches::post(worker, published, &to),
+        PubsubAction::Tell(to, note) => batches::tell(worker, to, note),
+        PubsubAction::ToNode(node, it) => _ = pass_on(worker, Receiver::Node(node), it, &[]),
+        PubsubAction::ToWorker(to, it) => _ = pass_on(worker, Receiver::Worker(to), it, &[]),
         PubsubAction::Deliver(published) => notifier.deliver(links.cx, published),
         PubsubAction::Confirm((target, reply)) => links.cx.io.complete(target, &reply),
         PubsubAction::PassAck(to, ack) if to < links.cx.reader.workers => {
@@ -157,31 +159,47 @@ fn run_pubsub_action(worker: &mut impl NotifyHost, action: PubsubAction) {
         }
         PubsubAction::PassAck(..) => {} // The ID is invalid.
         PubsubAction::Disconnect(client, conn) => disconnect(worker, vec![(client, conn)]),
+        PubsubAction::Missed(gap) => disconnect_subscribers(worker, &gap),
         PubsubAction::InvalidateAll => notifier.caches.invalidate_all(&links.cx.io),
     }
 }
 
-/// Sends a message to another node or worker, or drops it if that is too far behind.
-fn pass_on(worker: &mut impl NotifyHost, to: Receiver, published: Arc<Published>) {
+/// Sends a message to another node or worker, or drops it and returns false if that is too far behind. `workers` are those of that node
+/// that hold it back as part of its batch, as in a [`NotifyRecord::Post`].
+fn pass_on(
+    worker: &mut impl NotifyHost,
+    to: Receiver,
+    published: Arc<Published>,
+    workers: &[u8],
+) -> bool {
     let may_send = report_gap(worker, to);
     let (notifier, LinkContext { cx, peers }) = worker.notifier();
     let (topic, channel) = (published.topic, published.channel());
     match to {
         Receiver::Node(node) if may_send => {
-            let record = NotifyRecord::Message(topic, channel, published.message());
+            let record = match published.batch.filter(|_| !workers.is_empty()) {
+                Some(batch) => NotifyRecord::Post {
+                    batch: batch.id,
+                    workers,
+                    message: (topic, channel, published.message()),
+                },
+                None => NotifyRecord::Message(topic, channel, published.message()),
+            };
             if peers.is_some_and(|peers| peers.push_message(node, &record)) {
-                return;
+                return true;
             }
         }
         Receiver::Worker(to)
             if may_send && cx.shared.inboxes[usize::from(to)].takes_message(published.cost()) =>
         {
-            return cx.io.outgoing[usize::from(to)].push(Message::Published(published));
+            cx.io.outgoing[usize::from(to)].push(Message::Published(published));
+            return true;
         }
         _ => {}
     }
-    notifier.gaps.note_dropped(to, topic, channel);
+    notifier.gaps.0.entry(to).or_default().add(topic, channel);
     count_dropped(cx);
+    false
 }
 
 /// Reports the gaps of all receivers that have caught up. To be called in every cycle.
@@ -318,7 +336,7 @@ pub(crate) fn answer(
     let (notifier, links) = worker.notifier();
     let subscriber = (notifier.pubsub.has_new_subscriber.take()).then_some(session.id);
     let needs_barrier = notifier.caches.has_new_client.take() || needs_barrier;
-    if notifier.pubsub.has_sent.take() && is_publish {
+    if is_publish && notifier.pubsub.is_posting.get() && !planted!(PublishAnsweredEarly) {
         let target = links.cx.io.target(conn, Caller::of(session), wanted);
         notifier.pubsub.unconfirmed.push((target, reply.to_vec()));
         links.cx.flush_wanted = true;
@@ -331,36 +349,6 @@ pub(crate) fn answer(
     if session.subscribed.is_any() {
         worker.cx_mut().io.outbox(conn).hold_messages();
     }
-}
-
-/// Answers this turn's calls of PUBLISH once their messages are in the subscribers' output buffers. They share one barrier.
-#[cold]
-pub(crate) fn confirm_messages<H: NotifyHost>(worker: &mut H) {
-    let (notifier, mut links) = worker.notifier();
-    let (replies, mut nodes) = (
-        std::mem::take(&mut notifier.pubsub.unconfirmed),
-        notifier.pubsub.sent_to.take(),
-    );
-    nodes.retain(|it| !links.cx.shared.impairments.is_silent(*it) && links.to(*it).is_some());
-    let confirm = move |worker: &mut H| {
-        worker_marks::after_workers(worker, move |worker| {
-            let cx = worker.cx_mut();
-            replies.iter().for_each(|it| cx.io.complete(it.0, &it.1));
-            cx.flush_wanted = true;
-        })
-    };
-    if nodes.is_empty() {
-        return confirm(worker);
-    }
-    let target = worker.call_back_later(|worker, _| confirm(worker));
-    let (notifier, links) = worker.notifier();
-    (notifier.pubsub).confirm_after_barrier(
-        nodes,
-        (target, Vec::new()),
-        None,
-        links.cx.monotonic(),
-    );
-    run_actions(worker);
 }
 
 /// Completes a CLIENT TRACKING whose REDIRECT names a client of another node.
@@ -454,7 +442,7 @@ pub(crate) fn resync(worker: &mut impl NotifyHost, node: NodeId) {
 /// A node is unreachable. It will not acknowledge barriers, and its invalidations may be lost.
 pub(crate) fn on_node_lost(worker: &mut impl NotifyHost, node: NodeId) {
     let (notifier, links) = worker.notifier();
-    notifier.pubsub.on_node_lost(node);
+    notifier.pubsub.on_node_lost(node, links.cx.monotonic());
     notifier.gaps.0.insert(Receiver::Node(node), Gap::All);
     notifier.caches.invalidate_all(&links.cx.io);
     run_actions(worker);
@@ -472,6 +460,10 @@ pub(crate) fn on_publisher_lost(worker: &mut impl NotifyHost, peer: PeerWorker, 
     if may_have_published && !has_left || cx.shared.impairments.is_silent(peer.node) {
         worker.task_everywhere(|there| disconnect_subscribers(there, &Gap::All));
     }
+    worker.task_everywhere(move |there| {
+        there.notifier().0.pubsub.on_publisher_lost(peer);
+        run_actions(there);
+    });
 }
 
 /// A node has sent its subscriptions again, so what this worker has published so far may have missed some.
@@ -531,11 +523,30 @@ pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes:
                 interests.change_at_replica_port(source, (topic, &name.into()), |_| count);
             }
             Some(NotifyRecord::Message(topic, channel, message)) => {
-                if !pubsub.heard_from.contains(&from) {
-                    pubsub.heard_from.push(from);
-                }
+                pubsub.note_heard(from);
                 pubsub.on_remote_message(node, topic, channel, message);
             }
+            Some(NotifyRecord::Post {
+                batch,
+                workers,
+                message,
+            }) => {
+                let (publisher, id) = (from, batch);
+                let workers = workers
+                    .as_chunks()
+                    .0
+                    .iter()
+                    .map(|it| u16::from_le_bytes(*it));
+                let workers = workers.filter(|it| *it < links.cx.reader.workers);
+                pubsub.note_heard(from);
+                pubsub.on_remote_post(
+                    BatchId { publisher, id },
+                    workers,
+                    message,
+                    links.cx.monotonic(),
+                );
+            }
+            Some(NotifyRecord::Note(to, note)) => batches::take_note(worker, from, to, note),
             Some(NotifyRecord::Missed(topic, channel)) => {
                 let gap = Gap::Channels(vec![(topic, channel.into())]);
                 worker.task_everywhere(move |there| disconnect_subscribers(there, &gap));
@@ -549,9 +560,7 @@ pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes:
             Some(NotifyRecord::MissedAll) => {
                 worker.task_everywhere(|there| disconnect_subscribers(there, &Gap::All));
             }
-            Some(NotifyRecord::Barrier(id)) => {
-                worker_marks::after_workers(worker, move |it| acknowledge(it, node, id))
-            }
+            Some(NotifyRecord::Barrier(id)) => acknowledge(worker, node, id),
             Some(NotifyRecord::CatchUp(id)) => catch_up::on_request(worker, node, id),
             Some(NotifyRecord::BarrierAck(id)) => {
                 let quiet_us = 0;

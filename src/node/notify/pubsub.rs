@@ -4,19 +4,21 @@
 //!
 //! Each worker announces its subscriptions in order over its own links, and resends all of them
 //! after a reconnect. SUBSCRIBE is answered once the reachable nodes have acknowledged a barrier,
-//! so every later message arrives, whichever node publishes it. PUBLISH is answered after a barrier
-//! at the nodes that get its message, so acknowledged messages keep their order. Delivery is at most once, and a subscriber that may have missed a
-//! message is disconnected:
+//! so every later message arrives, whichever node publishes it. All subscribers get their messages in
+//! one `order`, and PUBLISH is answered once they have its message. Delivery is at most once, and a
+//! subscriber that may have missed a message is disconnected:
 //!
 //! - if a node dropped the message, or published while it did not know all subscriptions (`gaps.rs`);
 //! - if a node acknowledges the subscription only after its confirmation, and has published since;
-//! - if a node vanishes that has sent messages here.
+//! - if a node vanishes that has sent messages here;
+//! - if a message cannot be delivered in its place, because a worker has hung.
 //!
 //! [`PubSub`] does no I/O; it emits [`PubsubAction`]s.
 
 mod activity;
 mod confirmations;
 pub mod interests;
+pub(super) mod order;
 mod subscribers;
 #[cfg(test)]
 mod tests;
@@ -35,11 +37,12 @@ use super::gaps::Gap;
 use super::wire::NotifyRecord;
 use crate::forward::wire::{id_of_worker, worker_of_id};
 use crate::peer::PeerWorker;
-use crate::reply::io::Published;
+use crate::reply::io::{BatchId, Published};
 use crate::request::target::{ConnKey, ReplyTo};
 pub(super) use confirmations::Ack;
 use confirmations::{Confirmation, Confirmations};
-use interests::{Interests, Scope, SubscribedWorker};
+use interests::{Destinations, Interests, Scope, SubscribedWorker};
+use order::{Incoming, Note, Outgoing};
 use subscribers::{Reserved, Subscribers};
 
 /// How long a confirmation waits for other nodes.
@@ -54,6 +57,8 @@ impl Published {
             bytes: [channel, message].concat(),
             channel_bytes: channel.len(),
             publisher: None,
+            batch: None,
+            speaker: None,
         }
     }
 
@@ -98,17 +103,22 @@ pub(super) enum PubsubAction {
     /// Likewise, how many of these came by the replica port.
     AnnounceAtReplicaPort(Topic, Arc<[u8]>, u32),
     Barrier(NodeId, u64),
+    /// Add a message to this turn's batch, and send it to these workers.
+    Post(Published, Destinations),
+    Tell(PeerWorker, Note),
     /// Send a message to another node or worker, or drop it if that is too far behind.
     ToNode(NodeId, Arc<Published>),
     ToWorker(u16, Arc<Published>),
     /// Write a message to this worker's subscribers.
     Deliver(Arc<Published>),
-    /// Send a reply that has waited for a barrier.
+    /// Send a reply that has waited for other workers.
     Confirm(Confirmation),
     /// A node has acknowledged another worker's barrier.
     PassAck(u16, Ack),
     /// This client has missed messages.
     Disconnect(u64, ConnKey),
+    /// So have all subscribers of these channels.
+    Missed(Gap),
     /// A node acknowledged a barrier that no reply waits for. It may not have reported key changes
     /// in the meantime.
     InvalidateAll,
@@ -124,12 +134,12 @@ pub struct PubSub {
     pub(super) has_new_subscriber: Cell<bool>,
     /// Otherwise no subscriber can have missed a message of this worker.
     pub(super) has_published: Cell<bool>,
-    /// The nodes to which it has sent messages in this turn.
-    pub(super) sent_to: RefCell<Vec<NodeId>>,
-    /// The current command's message has to travel to another worker or node, so its reply must wait.
-    pub(super) has_sent: Cell<bool>,
-    /// Those replies of this turn.
+    /// A message of this turn is part of a batch.
+    pub(super) is_posting: Cell<bool>,
+    /// The replies that wait for that batch.
     pub(super) unconfirmed: Vec<Confirmation>,
+    pub(super) outgoing: Outgoing,
+    incoming: Incoming,
     /// The workers of other nodes that have sent messages on their current links.
     pub(super) heard_from: Vec<PeerWorker>,
     barriers_sent: u64,
@@ -145,9 +155,10 @@ impl PubSub {
             subscribers: RefCell::default(),
             has_new_subscriber: Cell::new(false),
             has_published: Cell::new(false),
-            sent_to: RefCell::default(),
-            has_sent: Cell::new(false),
+            is_posting: Cell::new(false),
             unconfirmed: Vec::new(),
+            outgoing: Outgoing::default(),
+            incoming: Incoming::default(),
             heard_from: Vec::new(),
             barriers_sent: 0,
             confirmations: Confirmations::default(),
@@ -245,7 +256,11 @@ impl PubSub {
 
     /// Until the next call, the messages and questions are those of this client's transaction.
     pub(crate) fn set_speaker(&self, client: Option<u64>) {
-        self.subscribers.borrow_mut().set_speaker(client);
+        self.subscribers.borrow_mut().speaker = client;
+    }
+
+    pub(super) fn speaker(&self) -> Option<u64> {
+        self.subscribers.borrow().speaker
     }
 
     /// The number of subscribers of one name.
@@ -376,7 +391,9 @@ impl PubSub {
     }
 
     /// Stops waiting for a node's acks, which may be lost. It reports a gap when it is back.
-    pub(super) fn on_node_lost(&mut self, node: NodeId) {
+    pub(super) fn on_node_lost(&mut self, node: NodeId, now: Monotonic) {
+        self.outgoing
+            .on_node_lost(node, now, self.actions.get_mut());
         for reply in self.confirmations.ack_all(node) {
             self.act(PubsubAction::Confirm(reply));
         }
@@ -385,6 +402,7 @@ impl PubSub {
     /// To be called in every cycle. Sends the replies whose barrier has timed out.
     pub fn on_cycle(&mut self, now: Monotonic, is_silent: impl Fn(NodeId) -> bool) {
         self.interests.activity.quiet_us(now);
+        self.end_overdue_batches(now, &is_silent);
         for reply in self.confirmations.take_overdue(now, is_silent) {
             self.act(PubsubAction::Confirm(reply));
         }
@@ -395,35 +413,69 @@ impl PubSub {
         self.has_published.set(true);
         self.interests.activity.note();
         let to = self.interests.destinations(topic, channel);
-        if !to.is_empty() {
-            let published = Arc::new(Published::new(topic, channel, message));
-            for &node in &to.nodes {
-                if !self.sent_to.borrow().contains(&node) {
-                    self.sent_to.borrow_mut().push(node);
-                }
-                self.act(PubsubAction::ToNode(node, published.clone()));
-            }
-            self.send_to_workers(&to.workers, &published);
-            (self.has_sent).set(to.leave(self.worker) && !planted!(PublishAnsweredEarly));
-        }
         let here = to.here - self.subscribers.borrow().hidden_receivers(topic, channel);
-        match reach {
+        let receivers = match reach {
             ClientReach::Cluster => here + to.elsewhere,
             ClientReach::Node | ClientReach::ReplicaPort => here,
+        };
+        if to.is_empty() {
+            return receivers;
+        }
+        let published = Published {
+            speaker: self.speaker(),
+            ..Published::new(topic, channel, message)
+        };
+        // The lines of MONITOR have no order between nodes.
+        if topic != Topic::Commands && self.needs_batch_for(&to) {
+            self.is_posting.set(true);
+            self.act(PubsubAction::Post(published, to));
+        } else {
+            let published = Arc::new(published);
+            (to.nodes.iter()).for_each(|it| self.act(PubsubAction::ToNode(*it, published.clone())));
+            self.send_to_workers(&to.workers, &published);
+        }
+        receivers
+    }
+
+    /// Whether a message on this channel could not be delivered at once.
+    pub(super) fn needs_batch(&self, topic: Topic, channel: &[u8]) -> bool {
+        let to = self.interests.destinations(topic, channel);
+        !to.is_empty() && self.needs_batch_for(&to)
+    }
+
+    fn needs_batch_for(&self, to: &Destinations) -> bool {
+        let is_idle =
+            !self.is_posting.get() && self.outgoing.is_empty() && self.incoming.is_empty();
+        to.leave(self.worker) || !is_idle
+    }
+
+    /// Passes another node's message to the workers that it names.
+    pub(super) fn on_remote_post(
+        &mut self,
+        batch: BatchId,
+        workers: impl Iterator<Item = u16>,
+        (topic, channel, message): (Topic, &[u8], &[u8]),
+        now: Monotonic,
+    ) {
+        let published = Arc::new(Published {
+            batch: Some(batch),
+            ..Published::remote(batch.publisher.node, topic, channel, message)
+        });
+        for worker in workers {
+            match worker == self.worker {
+                true => self.on_arrival(published.clone(), now),
+                false => self.act(PubsubAction::ToWorker(worker, published.clone())),
+            }
         }
     }
 
-    pub(super) fn is_heard_elsewhere(&self, topic: Topic, channel: &[u8]) -> bool {
-        (self.interests.destinations(topic, channel)).leave(self.worker)
+    pub(super) fn note_heard(&mut self, from: PeerWorker) {
+        if !self.heard_from.contains(&from) {
+            self.heard_from.push(from);
+        }
     }
 
-    /// Whether replies to PUBLISH wait for the end of the turn.
-    #[inline]
-    pub fn has_unconfirmed(&self) -> bool {
-        !self.unconfirmed.is_empty()
-    }
-
-    /// Delivers another node's message to this node's subscribers only.
+    /// Delivers another node's message that is not part of a batch to this node's subscribers.
     pub(super) fn on_remote_message(
         &self,
         from: NodeId,

@@ -26,7 +26,7 @@ pub(crate) fn answer_script<H: NotifyHost>(
     });
 }
 
-/// `answer` runs first if all subscribers are on this worker: a client gets its script's own messages after the reply. Otherwise that
+/// `answer` runs first if the messages are delivered at once: a client gets its script's own messages after the reply. Otherwise that
 /// client's connection has to hold them back.
 pub(crate) fn publish<H: NotifyHost>(
     host: &mut H,
@@ -36,6 +36,7 @@ pub(crate) fn publish<H: NotifyHost>(
     if travel(host, messages) {
         let target = host.call_back_later(|host, _| answer(host));
         (host.notifier().0.pubsub.unconfirmed).push((target, Vec::new()));
+        host.cx_mut().flush_wanted = true;
     } else {
         answer(host);
     }
@@ -46,9 +47,10 @@ pub(crate) fn publish<H: NotifyHost>(
     }
 }
 
-/// Whether another worker or node has a subscriber for one of them.
+/// Whether one of them cannot be delivered at once. A transaction also waits for its keyspace events, because its next step may subscribe.
 fn travel(host: &mut impl NotifyHost, messages: &[Said]) -> bool {
     let pubsub = &host.notifier().0.pubsub;
-    (messages.iter()).any(|it| pubsub.is_heard_elsewhere(it.topic, &it.channel))
+    let has_events = pubsub.is_posting.get() && pubsub.speaker().is_some();
+    (has_events || (messages.iter()).any(|it| pubsub.needs_batch(it.topic, &it.channel)))
         && !planted!(ScriptAnsweredEarly)
 }

@@ -5,6 +5,8 @@
 //! interest     2 u8 | topic u8 | subscribers u32 | length u32 | name
 //! replica port 16 u8 | as an interest      the part of these subscribers at the replica port
 //! message      3 u8 | topic u8 | length u32 | channel | length u32 | message
+//! post        18 u8 | batch u64 | length u32 | workers, u16 each | as a message      a message of a batch
+//! note        19 u8 | worker u16 | step u8 | batch u64 | stamp u64                   about a batch, for that worker
 //! barrier      4 u8 | id u64               acknowledge once everything before is processed
 //! barrier ack  5 u8 | id u64
 //! catch up    17 u8 | id u64               every worker acknowledges, after the messages of the commits that it has begun
@@ -24,6 +26,7 @@
 use ringfort_commands::Topic;
 
 use super::event_setting::EventSetting;
+use super::pubsub::order::{Note, Step};
 use crate::forward::codec::{put_sized, take_array, take_sized};
 use crate::forward::wire::{GapMarker, Notification};
 
@@ -31,6 +34,8 @@ const RESYNC: u8 = GapMarker::Resync as u8;
 const INTEREST: u8 = 2;
 const AT_REPLICA_PORT: u8 = 16;
 const MESSAGE: u8 = 3;
+const POST: u8 = 18;
+const NOTE: u8 = 19;
 const BARRIER: u8 = 4;
 const BARRIER_ACK: u8 = 5;
 const CATCH_UP: u8 = 17;
@@ -53,6 +58,12 @@ pub enum NotifyRecord<'a> {
     AtReplicaPort(Topic, &'a [u8], u32),
     /// A channel and a message.
     Message(Topic, &'a [u8], &'a [u8]),
+    Post {
+        batch: u64,
+        workers: &'a [u8],
+        message: (Topic, &'a [u8], &'a [u8]),
+    },
+    Note(u16, Note),
     Barrier(u64),
     BarrierAck(u64),
     CatchUp(u64),
@@ -89,6 +100,9 @@ impl Notification for NotifyRecord<'_> {
             | Self::Read { key: text, .. }
             | Self::Changed { key: text, .. } => text.len(),
             Self::Message(_, channel, message) => channel.len() + message.len(),
+            Self::Post {
+                workers, message, ..
+            } => workers.len() + message.1.len() + message.2.len(),
             _ => 0,
         }
     }
@@ -121,6 +135,24 @@ impl Notification for NotifyRecord<'_> {
                 out.extend([MESSAGE, topic as u8]);
                 put_sized(out, channel);
                 put_sized(out, message);
+            }
+            Self::Post {
+                batch,
+                workers,
+                message: (topic, channel, message),
+            } => {
+                put_number(POST, batch);
+                put_sized(out, workers);
+                out.push(topic as u8);
+                put_sized(out, channel);
+                put_sized(out, message);
+            }
+            Self::Note(worker, Note { step, batch, stamp }) => {
+                out.push(NOTE);
+                out.extend(worker.to_le_bytes());
+                out.push(step as u8);
+                out.extend(batch.to_le_bytes());
+                out.extend(stamp.to_le_bytes());
             }
             Self::Barrier(id) => put_number(BARRIER, id),
             Self::BarrierAck(id) => put_number(BARRIER_ACK, id),
@@ -176,6 +208,20 @@ pub fn take<'a>(bytes: &mut &'a [u8]) -> Option<NotifyRecord<'a>> {
         MESSAGE => {
             NotifyRecord::Message(take_topic(bytes)?, take_sized(bytes)?, take_sized(bytes)?)
         }
+        POST => NotifyRecord::Post {
+            batch: u64::from_le_bytes(take_array(bytes)?),
+            workers: take_sized(bytes)?,
+            message: (take_topic(bytes)?, take_sized(bytes)?, take_sized(bytes)?),
+        },
+        NOTE => {
+            let (worker, [step]) = (u16::from_le_bytes(take_array(bytes)?), take_array(bytes)?);
+            let note = Note {
+                step: *Step::ALL.get(usize::from(step))?,
+                batch: u64::from_le_bytes(take_array(bytes)?),
+                stamp: u64::from_le_bytes(take_array(bytes)?),
+            };
+            NotifyRecord::Note(worker, note)
+        }
         BARRIER => NotifyRecord::Barrier(u64::from_le_bytes(take_array(bytes)?)),
         BARRIER_ACK => NotifyRecord::BarrierAck(u64::from_le_bytes(take_array(bytes)?)),
         CATCH_UP => NotifyRecord::CatchUp(u64::from_le_bytes(take_array(bytes)?)),
@@ -217,7 +263,20 @@ fn take_topic(bytes: &mut &[u8]) -> Option<Topic> {
 mod tests {
     use super::*;
 
-    const ITEMS: [NotifyRecord; 13] = [
+    const ITEMS: [NotifyRecord; 15] = [
+        NotifyRecord::Post {
+            batch: 1 << 50,
+            workers: &[0, 0, 3, 0],
+            message: (Topic::Channel, b"news", b"hello"),
+        },
+        NotifyRecord::Note(
+            3,
+            Note {
+                step: Step::Release,
+                batch: 5,
+                stamp: 6,
+            },
+        ),
         NotifyRecord::CatchUp(4),
         NotifyRecord::Read {
             client: 5,

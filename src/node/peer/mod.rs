@@ -170,7 +170,7 @@ enum Purpose {
 }
 
 /// A worker of another node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PeerWorker {
     pub node: NodeId,
     pub worker: u16,

@@ -36,7 +36,9 @@ use crate::request::target::{ConnKey, ReplyTo, Seq, Waiter};
 pub use brief_calls::BriefCalls;
 pub use counting::{ticks_of, Slice, SLICE_NS};
 pub use events::{ChangedBy, KeyedEvent, MonitorQueue};
-pub use messages::{Forwarded, ForwardedReply, Gathered, Message, Published, StepReply, Task};
+pub use messages::{
+    BatchId, Forwarded, ForwardedReply, Gathered, Message, Published, StepReply, Task,
+};
 pub use reply_buffers::ReplyBuffers;
 use ringfort_protocol::ReplyLimit;
 pub use slow_routing::{PartsTime, RoundsTime};

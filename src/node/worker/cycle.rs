@@ -104,7 +104,6 @@ impl Worker {
         let now = self.cx.monotonic();
         let is_silent = |node| self.shared.impairments.is_silent(node);
         self.host.notifier.pubsub.on_cycle(now, is_silent);
-        notify::worker_marks::release(self);
         self.cx.flush_wanted |= !self.host.notifier.catch_ups.is_empty();
         notify::report_gaps(self);
         notify::run_actions(self);

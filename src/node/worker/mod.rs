@@ -308,7 +308,7 @@ impl Worker {
                 Message::Published(published) => {
                     self.cx.shared.inboxes[usize::from(self.cx.number)]
                         .message_taken(published.cost());
-                    self.host.notifier.deliver(&mut self.cx, published);
+                    crate::notify::take_message(self, published);
                 }
                 Message::Slow(target, commands) => self.cx.io.route_slow(target, commands),
                 Message::Task(task) => task.run(self),

@@ -155,8 +155,8 @@ impl Worker {
         if !self.cx.io.queues.key_events.is_empty() {
             notify::events::publish(self);
         }
-        if self.host.notifier.pubsub.has_unconfirmed() {
-            notify::confirm_messages(self);
+        if self.host.notifier.pubsub.has_batch() {
+            notify::end_batch(self);
         }
         if self.shared.interests.is_monitored() {
             notify::monitor::report_script_calls(self);

@@ -111,6 +111,14 @@ impl Bug {
                 plan.calm_at = 6 * SECOND;
                 vec![Partition]
             }
+            // A transaction must commit between the reads of two groups.
+            SearchIgnoresChanges => {
+                (plan.clients, plan.searchers, plan.think_us) = (0, 4, 30 * MILLISECOND);
+                (plan.sharing, plan.shards, plan.founders) = (Sharing::Never, 3, 5);
+                plan.network.delay_us = (100, 5 * MILLISECOND);
+                plan.calm_at = 8 * SECOND;
+                vec![Transfer]
+            }
             SearchWithoutPosition | SearchOfStaleIndex => {
                 (plan.clients, plan.searchers, plan.think_us) = (0, 6, 30 * MILLISECOND);
                 plan.calm_at = 4 * SECOND;
@@ -277,7 +285,7 @@ impl Bug {
                 }
                 vec![Transfer]
             }
-            PublishAnsweredEarly => {
+            PublishAnsweredEarly | MessagesInOrderOfArrival => {
                 (plan.has_subscribers, plan.think_us, plan.clients) = (true, 10 * MILLISECOND, 1);
                 (plan.first_fault_at, plan.calm_at) = (4 * SECOND, 5 * SECOND);
                 plan.network.delay_us = (MILLISECOND, 20 * MILLISECOND);

@@ -1,5 +1,5 @@
 //! Replies that wait until other nodes have acknowledged a barrier: those to SUBSCRIBE, CLIENT
-//! TRACKING, CONFIG SET and PUBLISH. Also remembers the subscribers that were confirmed without an ack.
+//! TRACKING and CONFIG SET. Also remembers the subscribers that were confirmed without an ack.
 
 use std::collections::BTreeMap;
 

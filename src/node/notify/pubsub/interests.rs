@@ -42,6 +42,8 @@ pub struct Destinations {
     /// Workers of this node.
     pub workers: Vec<u16>,
     pub nodes: Vec<NodeId>,
+    /// The workers of those nodes.
+    pub remote: Vec<PeerWorker>,
     /// The number of matching subscriptions on this node and on the others.
     pub here: u64,
     pub elsewhere: u64,
@@ -60,6 +62,10 @@ impl Destinations {
             if let Some(node) = source.node {
                 to.elsewhere += u64::from(count);
                 to.nodes.extend((!to.nodes.contains(&node)).then_some(node));
+                let worker = source.worker;
+                let peer = PeerWorker { node, worker };
+                to.remote
+                    .extend((!to.remote.contains(&peer)).then_some(peer));
             } else {
                 to.here += u64::from(count);
                 let is_new = !to.workers.contains(&source.worker);

@@ -59,8 +59,8 @@ pub struct Subscribers {
     by_name: [HashMap<Name, IndexSet<u32>>; 4],
     /// The names of [`Topic::Pattern`].
     patterns: Patterns,
-    /// The place of the subscriber whose transaction is running a step.
-    speaker: Option<u32>,
+    /// The client whose transaction is running a step.
+    pub speaker: Option<u64>,
 }
 
 impl Subscribers {
@@ -178,14 +178,9 @@ impl Subscribers {
         all
     }
 
-    pub fn set_speaker(&mut self, client: Option<u64>) {
-        self.speaker = client.and_then(|it| self.places.get(&it).copied());
-    }
-
     /// The speaker, if it has reserved subscriptions.
     fn speaker(&self) -> Option<&Subscriber> {
-        let speaker = self.subscribers[self.speaker? as usize].as_deref();
-        speaker.filter(|it| it.reserved.is_some())
+        self.get(self.speaker?).filter(|it| it.reserved.is_some())
     }
 
     /// Whether some subscriptions that are registered may not exist for the speaker.
@@ -305,6 +300,7 @@ impl Subscribers {
     ) {
         let is_elsewhere = |key| !view.owns(slot_of(key).0) && !view.mirrors_all();
         let (topic, channel, message) = (published.topic, published.channel(), published.message());
+        let speaker = published.speaker.and_then(|it| self.conn_of(it));
         let mut send_to = |(kind, name), places: &IndexSet<u32>, mut bytes: Vec<u8>| {
             let subscribers = places.iter().flat_map(|&it| &self.subscribers[it as usize]);
             for subscriber in subscribers {
@@ -314,7 +310,7 @@ impl Subscribers {
                 {
                     continue;
                 }
-                let is_own = self.speaker == Some(subscriber.conn.place);
+                let is_own = speaker == Some(subscriber.conn);
                 match subscriber.reserved(kind, name) {
                     Some(it) if is_own && !it.is_made => continue,
                     Some(it) if !is_own && it.is_new && !it.stays => continue,

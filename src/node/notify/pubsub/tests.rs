@@ -23,6 +23,10 @@ fn done(pubsub: &mut PubSub) -> Vec<String> {
         done.push(match action {
             PubsubAction::Announce(_, _, count) => format!("announce {count}"),
             PubsubAction::Barrier(node, id) => format!("barrier {id} to {}", node.0),
+            PubsubAction::Post(_, to) => {
+                format!("post to {:?} and {}", to.workers, to.remote.len())
+            }
+            PubsubAction::Tell(..) | PubsubAction::Missed(_) => panic!("no batch was sent"),
             PubsubAction::ToNode(node, _) => format!("send to {}", node.0),
             PubsubAction::ToWorker(worker, _) => format!("pass to {worker}"),
             PubsubAction::Deliver(published) => {
@@ -63,10 +67,9 @@ fn a_message_goes_once_to_each_node_and_worker_and_is_not_relayed() {
     let publish = |reach, channel: &[u8]| first.publish(reach, Topic::Channel, channel, b"hi");
     assert_eq!(publish(ClientReach::Cluster, b"other"), 0);
     assert_eq!(publish(ClientReach::Cluster, b"news"), 14);
-    let here = ["deliver to [1, 2]", "pass to 1"];
-    assert_eq!(done(&mut first), [&["send to 7"], &here[..]].concat());
+    assert_eq!(done(&mut first), ["post to [0, 1] and 2"]);
     first.on_remote_message(NodeId(1), Topic::Channel, b"news", b"hi");
-    assert_eq!(done(&mut first), here);
+    assert_eq!(done(&mut first), ["deliver to [1, 2]", "pass to 1"]);
 }
 
 #[test]

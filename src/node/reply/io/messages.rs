@@ -10,6 +10,7 @@ use ringfort_commands::Topic;
 use ringfort_store::{AccessHistory, DetachedValue};
 
 use crate::metrics::slowlog::TimedCommand;
+use crate::peer::PeerWorker;
 use crate::reply::pieces::WaitingReply;
 use crate::request::invocation::Invocation;
 use crate::request::line::{CommandLine, KeptArgs, Resolved};
@@ -111,4 +112,15 @@ pub struct Published {
     pub(crate) channel_bytes: usize,
     /// The other node that it comes from.
     pub(crate) publisher: Option<NodeId>,
+    /// Set unless it is delivered when it arrives.
+    pub(crate) batch: Option<BatchId>,
+    /// The client of this node whose transaction has published it.
+    pub(crate) speaker: Option<u64>,
+}
+
+/// Names the messages that a worker has published in one turn.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BatchId {
+    pub(crate) publisher: PeerWorker,
+    pub(crate) id: u64,
 }
