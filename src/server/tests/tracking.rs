@@ -4,13 +4,16 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::{scope, sleep};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::harness::{both_ways, formed, three_with_separate_groups, until, TestClient, TestNode};
 
 const KEYS: u64 = 24;
 /// Commands that a client sends before it reads a reply.
 const PIPELINE: u64 = 5;
+/// Each client must hear of more changed keys than this. A busy machine gets more time for that.
+const CHANGES_MIN: usize = 20;
+const CHANGES_WAIT: Duration = Duration::from_secs(20);
 
 /// A client that caches what it reads until it is invalidated.
 struct Cacher {
@@ -111,24 +114,30 @@ fn check(nodes: &[&TestNode], meanwhile: impl FnOnce()) {
         .iter()
         .flat_map(|node| options.map(|options| (node, options)));
     let mut cachers: Vec<Cacher> = all.map(|(node, how)| Cacher::new(node, how)).collect();
+    let satisfied = Vec::from_iter(cachers.iter().map(|_| AtomicBool::new(false)));
     scope(|scope| {
         for node in nodes {
             let client = node.client();
             scope.spawn(|| write(client, &numbers, &is_over));
         }
-        for (cacher, first) in cachers.iter_mut().zip(0..) {
+        for ((cacher, is_satisfied), first) in cachers.iter_mut().zip(&satisfied).zip(0..) {
             let is_over = &is_over;
             scope.spawn(move || {
                 let mut number = first;
                 while !is_over.load(Relaxed) {
                     cacher.read((number..number + PIPELINE).map(key));
                     number += PIPELINE;
+                    is_satisfied.store(cacher.heard.0 > CHANGES_MIN, Relaxed);
                 }
                 // The last writes may follow the last reads.
                 cacher.read((number..number + PIPELINE).map(key));
             });
         }
         meanwhile();
+        let began = Instant::now();
+        while !satisfied.iter().all(|it| it.load(Relaxed)) && began.elapsed() < CHANGES_WAIT {
+            sleep(Duration::from_millis(10));
+        }
         is_over.store(true, Relaxed);
     });
     let mut other = nodes[0].client();
@@ -136,7 +145,7 @@ fn check(nodes: &[&TestNode], meanwhile: impl FnOnce()) {
         until("the cache agrees with the data", || {
             cacher.agrees_with(&mut other)
         });
-        assert!(cacher.heard.0 > 20, "{:?}", cacher.heard);
+        assert!(cacher.heard.0 > CHANGES_MIN, "{:?}", cacher.heard);
     }
     assert!(cachers.iter().any(|cacher| !cacher.values.is_empty()));
 }
