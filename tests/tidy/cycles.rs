@@ -106,7 +106,7 @@ fn reached<'a>(
 #[test]
 fn no_import_cycle_has_more_than_ten_files() {
     let (tree, mut complaints, mut largest) = (SourceTree::read(), BTreeSet::new(), 0);
-    for (root, modules) in crates(&tree) {
+    for (root, modules) in crates(tree) {
         let reaches =
             BTreeMap::from_iter(modules.keys().map(|it| (&it[..], reached(&modules, it))));
         for (module, others) in &reaches {
@@ -128,7 +128,7 @@ fn no_import_cycle_has_more_than_ten_files() {
 #[test]
 fn the_framework_of_the_commands_imports_no_family() {
     let (tree, mut complaints) = (SourceTree::read(), Vec::new());
-    let modules = &crates(&tree)["src/commands/"];
+    let modules = &crates(tree)["src/commands/"];
     let is_below = |name: &String| BELOW_FAMILIES.split(' ').any(|it| it == name);
     let is_family =
         |name: &String| modules.contains_key(std::slice::from_ref(name)) && !is_below(name);

@@ -242,7 +242,7 @@ fn every_file_opens_with_its_job() {
 #[test]
 fn nothing_is_left_undone() {
     let mut complaints = Vec::new();
-    for source in SourceTree::read().sources {
+    for source in &SourceTree::read().sources {
         for (number, line) in source.text.lines().enumerate() {
             // `scripts/slow_tests.sh` and `scripts/sim.sh` run these.
             let is_run = ["= \"slow\"]", "= \"scripts/sim.sh --bugs runs it\"]"]

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 /// One source file.
 pub struct SourceFile {
@@ -23,7 +24,13 @@ pub struct SourceTree {
 }
 
 impl SourceTree {
-    pub fn read() -> Self {
+    /// The tests share it, because reading takes seconds.
+    pub fn read() -> &'static Self {
+        static TREE: LazyLock<SourceTree> = LazyLock::new(SourceTree::from_files);
+        &TREE
+    }
+
+    fn from_files() -> Self {
         let mut tree = SourceTree {
             sources: Vec::new(),
             unreachable: Vec::new(),
