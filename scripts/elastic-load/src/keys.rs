@@ -1,6 +1,7 @@
 //! The keys of the load. Those of the data have one command under way at a time and hold a version that only grows: what was
 //! acknowledged must be there, and nothing older may be read. A few shared ones have many; what was seen of them is noted for the judge.
 
+use std::collections::HashSet;
 use std::fmt::Write;
 
 /// Keys with several commands under way, and operations until one is replaced: the judge's work grows with both.
@@ -54,6 +55,8 @@ pub struct Keys {
     acknowledged: Vec<u32>,
     /// Keys that a command is under way for.
     busy: Vec<bool>,
+    /// The keys and versions of attempts without a reply. A node that is far behind may still run them.
+    abandoned: HashSet<(u32, u32)>,
     /// Violations found: a read of something older than what was acknowledged, or of what was never written.
     pub lost: u64,
     pub examples: Vec<String>,
@@ -76,6 +79,7 @@ impl Keys {
             sent: vec![0; count],
             acknowledged: vec![0; count],
             busy: vec![false; count],
+            abandoned: HashSet::new(),
             lost: 0,
             examples: Vec::new(),
             shared: Vec::new(),
@@ -181,8 +185,12 @@ impl Keys {
             self.lost += 1;
             if self.examples.len() < EXAMPLES_MAX {
                 let shown = value.map(String::from_utf8_lossy);
+                let note = match version.is_some_and(|it| self.abandoned.contains(&(key, it))) {
+                    true => ", which was also sent on an abandoned connection",
+                    false => "",
+                };
                 self.examples.push(format!(
-                    "{} shows {shown:?}; version {} was acknowledged, {} sent",
+                    "{} shows {shown:?}{note}; version {} was acknowledged, {} sent",
                     name(key),
                     self.acknowledged[at],
                     self.sent[at]
@@ -196,6 +204,10 @@ impl Keys {
         let (key, write) = match what {
             What::SharedSet { key, value } => (key, Some(value)),
             What::SharedGet { key } => (key, None),
+            What::Set { key, version } if matches!(outcome, Outcome::Unknown) => {
+                self.abandoned.insert((key, version));
+                return;
+            }
             What::Set { .. } | What::Get { .. } => return,
         };
         let (returned_us, refused, read) = match outcome {
