@@ -11,7 +11,7 @@ use super::harness::{both_ways, formed, three_with_separate_groups, until, TestC
 const KEYS: u64 = 24;
 /// Commands that a client sends before it reads a reply.
 const PIPELINE: u64 = 5;
-/// Each client must hear of more changed keys than this. A busy machine gets more time for that.
+/// Each client must receive more invalidations than this. On a busy machine, the test waits for them.
 const CHANGES_MIN: usize = 20;
 const CHANGES_WAIT: Duration = Duration::from_secs(20);
 

@@ -170,7 +170,7 @@ fn a_publisher_that_hangs_delays_the_others_only_for_a_while() {
     cluster.publish(0, &[2, 3], "first");
     cluster.settle(without_first);
     cluster.wait(2_000_000, &[1, 2, 3]);
-    assert!(cluster.heard.concat().is_empty(), "it delays nobody yet");
+    assert!(cluster.heard.concat().is_empty(), "no batch is dropped yet");
     cluster.publish(1, &[2], "second");
     cluster.settle(without_first);
     cluster.wait(1, &[1, 2, 3]);
