@@ -117,8 +117,8 @@ pub(super) enum PubsubAction {
     PassAck(u16, Ack),
     /// This client has missed messages.
     Disconnect(u64, ConnKey),
-    /// So have all subscribers of these channels.
-    Missed(Gap),
+    /// So have all subscribers of these channels, because this many messages were dropped here.
+    Missed(Gap, usize),
     /// A node acknowledged a barrier that no reply waits for. It may not have reported key changes
     /// in the meantime.
     InvalidateAll,

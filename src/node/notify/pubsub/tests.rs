@@ -26,7 +26,7 @@ fn done(pubsub: &mut PubSub) -> Vec<String> {
             PubsubAction::Post(_, to) => {
                 format!("post to {:?} and {}", to.workers, to.remote.len())
             }
-            PubsubAction::Tell(..) | PubsubAction::Missed(_) => panic!("no batch was sent"),
+            PubsubAction::Tell(..) | PubsubAction::Missed(..) => panic!("no batch was sent"),
             PubsubAction::ToNode(node, _) => format!("send to {}", node.0),
             PubsubAction::ToWorker(worker, _) => format!("pass to {worker}"),
             PubsubAction::Deliver(published) => {

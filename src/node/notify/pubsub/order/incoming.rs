@@ -123,8 +123,10 @@ impl Incoming {
     fn deliver(&mut self, out: &mut Actions) {
         while let Some((&place, _)) = self.queue.first_key_value().filter(|it| it.1.is_released) {
             let messages = self.remove(place);
+            let previous = self.stamps.range(..place.1).next_back();
+            let overtakes = previous.is_some_and(|(it, _)| it.publisher == place.1.publisher);
             // Its publisher has not waited for this worker.
-            if Some(place) < self.last_delivered {
+            if overtakes || Some(place) < self.last_delivered {
                 out.push_back(missed(&messages));
             } else {
                 self.last_delivered = Some(place);
@@ -145,5 +147,5 @@ impl Incoming {
 fn missed(messages: &[Arc<Published>]) -> PubsubAction {
     let mut gap = Gap::default();
     (messages.iter()).for_each(|it| gap.add(it.topic, it.channel()));
-    PubsubAction::Missed(gap)
+    PubsubAction::Missed(gap, messages.len())
 }

@@ -63,7 +63,7 @@ impl Cluster {
                     link.push_back(Packet::Note(note));
                 }
                 PubsubAction::Deliver(it) => self.heard[at].push(text(it.message())),
-                PubsubAction::Missed(_) => self.heard[at].push("missed".into()),
+                PubsubAction::Missed(..) => self.heard[at].push("missed".into()),
                 PubsubAction::Confirm((_, reply)) => self.answered.push(text(&reply)),
                 _ => panic!("an unexpected action"),
             }
@@ -162,6 +162,22 @@ fn a_receiver_that_hangs_is_awaited_once_and_drops_what_comes_out_of_order() {
     assert_eq!(cluster.heard[2], cluster.answered);
     cluster.settle(|_, _| true);
     assert_eq!(cluster.heard[3], ["second", "third", "missed"]);
+}
+
+#[test]
+fn a_receiver_that_hangs_lets_no_batch_pass_an_earlier_one_of_its_publisher() {
+    let mut cluster = Cluster::new();
+    cluster.publish(0, &[3], "first");
+    cluster.wait(1_000_000, &[0]);
+    cluster.publish(0, &[3], "second");
+    assert_eq!(cluster.answered, ["first", "second"]);
+    // The first batch gets a higher stamp than this one, and waits for it.
+    cluster.wait(1_000, &[]);
+    cluster.publish(1, &[2, 3], "other");
+    cluster.settle(|from, to| (from, to) == (1, 3));
+    cluster.settle(|from, to| (from, to) == (0, 3));
+    cluster.settle(|_, _| true);
+    assert_eq!(cluster.heard[3], ["missed", "other", "first"]);
 }
 
 #[test]
