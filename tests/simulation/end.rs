@@ -7,7 +7,7 @@ use ringfort::node::group::GroupReplica;
 use ringfort::store::Timestamp;
 use ringfort_cluster::heal::restart::pairs_with_one_copy;
 use ringfort_cluster::topology::{GroupPlacement, Members, ReplicaIdState, META_GROUP};
-use ringfort_cluster::{Epoch, GroupId, Index, NodeId, ReplicaId};
+use ringfort_cluster::{GroupId, Index, NodeId, ReplicaId};
 use ringfort_controller::GroupReport;
 
 use crate::clients::{contents, Reply};
@@ -137,13 +137,9 @@ impl Simulation {
             true => "GET /readyz",
             false => "GET /readyz?caught-up",
         };
-        let restarts = self.newest_topology().map(|it| it.restart_epochs());
-        let has_reset = restarts
-            .unwrap_or_default()
-            .iter()
-            .any(|it| *it > Epoch::ZERO);
+        self.watch_restarts();
         for machine in Vec::from_iter(self.processes().map(|it| it.machine)) {
-            if has_reset {
+            if self.resets.has_emptied_shards {
                 self.check_reset_is_reported(machine)?;
             }
             match self.http(machine, HTTP_PORT, probe, "") {

@@ -2,10 +2,11 @@
 //! kept nodes apart for long. Any other reset has lost data without a need.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use ringfort_cluster::heal::restart::pairs_with_one_copy;
 use ringfort_cluster::sim::{Micros, Shape};
-
+use ringfort_cluster::topology::Topology;
 use ringfort_cluster::GroupId;
 
 use crate::kernel::{self, NameService};
@@ -27,6 +28,9 @@ pub struct Resets {
     outage_us: Micros,
     are_allowed: bool,
     has_lost_copy: bool,
+    /// A group has restarted empty while it had shards. One that has joined another loses nothing.
+    pub has_emptied_shards: bool,
+    last_topology: Option<Arc<Topology>>,
     /// By machine: for how long it has been out of reach since it last returned, and when that last was.
     absences: BTreeMap<usize, (Micros, Micros)>,
     /// Since when each group has had a quorum of intact voters that the cluster must wait for.
@@ -47,6 +51,7 @@ impl Simulation {
 
     /// To be called every tick.
     pub fn check_resets(&mut self) {
+        self.watch_restarts();
         if self.context.plan.has_few_replicas() {
             self.watch_pairs();
         }
@@ -72,6 +77,19 @@ impl Simulation {
         }
         self.check_last_resort();
         self.has_ended |= self.is_ended_by_reset();
+    }
+
+    /// Does not use the count of reset shards, which is what the nodes report.
+    pub fn watch_restarts(&mut self) {
+        let Some(topology) = self.newest_topology() else {
+            return;
+        };
+        let last = self.resets.last_topology.replace(topology.clone());
+        if let Some(last) = last.filter(|it| it.epoch < topology.epoch) {
+            let with_shards = last.groups_of_shards();
+            self.resets.has_emptied_shards |= (topology.restart_epochs().pairs())
+                .any(|(group, epoch)| *epoch > last.epoch && with_shards.contains(&group));
+        }
     }
 
     /// Invariant 16: no group is abandoned while it has a quorum of intact voters, unless those have been out of reach for long.

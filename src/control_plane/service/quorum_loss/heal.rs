@@ -194,8 +194,9 @@ impl ControlPlane {
 
     /// Logs a loss of data only if the command took effect. The control loop repeats one that fails.
     async fn propose_heal(self: Rc<Self>, command: HealCommand) {
+        let before = self.shared.topology.current();
         match self.propose(&MetaCommand::Heal(command.clone())).await {
-            Proposed::Done(reply) if reply.changed => log_data_loss(&command),
+            Proposed::Done(reply) if reply.changed => log_data_loss(&command, &before),
             Proposed::Done(_) => {}
             Proposed::Refused(reason) => {
                 tracing::warn!(?command, reason, "topology change rejected")
@@ -307,8 +308,8 @@ impl ControlPlane {
     }
 }
 
-fn log_data_loss(command: &HealCommand) {
-    let (what, shards): (_, Vec<GroupId>) = match command {
+fn log_data_loss(command: &HealCommand, topology: &Topology) {
+    let (what, mut shards): (_, Vec<GroupId>) = match command {
         HealCommand::SetLeases(_)
         | HealCommand::SetShortLeases
         | HealCommand::ConfirmLeases { .. }
@@ -322,6 +323,11 @@ fn log_data_loss(command: &HealCommand) {
             ("restarting empty, all keys are gone", shards)
         }
     };
-    let shards = named_few(&shards, NAMED_MAX);
-    tracing::warn!(shards, "quorum lost; {what}");
+    // A group that has joined another one has no keys to lose.
+    let with_keys = topology.groups_of_shards();
+    shards.retain(|it| with_keys.contains(it));
+    if !shards.is_empty() {
+        let shards = named_few(&shards, NAMED_MAX);
+        tracing::warn!(shards, "quorum lost; {what}");
+    }
 }
