@@ -161,7 +161,13 @@ impl GroupReplica {
                 self.replica.leader().is_some() && self.replica.last_index() == self.applied.0;
             let checks = self.leader_clock.in_sync.saturating_add(1);
             self.leader_clock.in_sync = if is_in_sync { checks } else { 0 };
-            self.set_ahead_ms(self.leader_clock.offset.ahead_ms(by_wall));
+            let offset = self.leader_clock.offset;
+            // A leader that pauses for a split or a transfer has granted read leases, which allow for no step.
+            let by_wall = match offset {
+                Offset::Exactly(_) if self.replica.is_leader() => by_wall.min(self.clock.ahead_ms),
+                _ => by_wall,
+            };
+            self.set_ahead_ms(offset.ahead_ms(by_wall));
             self.follow_leader_clock(now);
             return None;
         }
@@ -260,6 +266,16 @@ mod tests {
             let wall = after(4_000).0.saturating_add_signed(step);
             assert_eq!(lone.group.read_clock(after(4_000)), Timestamp(wall));
         }
+    }
+
+    #[test]
+    fn leader_that_pauses_while_it_slews_takes_no_step() {
+        let mut lone = leader();
+        lone.group.follow_clock(START, 800, 100);
+        let ahead_ms = lone.group.clock_ahead_ms(START);
+        lone.group.standing.leads = false;
+        lone.group.follow_clock(after(100), 800, 100);
+        assert_eq!(lone.group.clock_ahead_ms(after(100)), ahead_ms);
     }
 
     /// Regression: with clocks a few milliseconds apart, an expired key came back after a failover.
