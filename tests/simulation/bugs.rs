@@ -231,6 +231,8 @@ ParentSavedFirst,
 JoinAppendedWithoutKeys,
 /// The target's time may be behind the source's.
 JoinTurnsClockBack,
+/// A follower relies on a read lease from before a join has moved the leader's time.
+ReadLeaseOutlivesJoin,
 /// A source is retired while it has sessions and transaction records.
 RetiredAtOnce,
 

@@ -86,6 +86,10 @@ impl GroupReplica {
             .expect("invariant 14: a join is applied with its source's keys");
         (state.is_fetching, state.has_unsaved_join) = (false, true);
         self.databases.absorb(*keys, shift_ms, branch);
+        // A join can move the leader's time forward by more than an earlier grant allows for.
+        if !planted!(ReadLeaseOutlivesJoin) {
+            self.replica.release_read_lease();
+        }
     }
 
     /// Whether it has taken another group's keys since its last snapshot.

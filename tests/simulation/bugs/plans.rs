@@ -344,7 +344,7 @@ impl Bug {
                 vec![Partition, LinkReset, BadNetwork, Crash]
             }
             // A join must fall between the expiry of a key and its removal.
-            JoinTurnsClockBack => {
+            JoinTurnsClockBack | ReadLeaseOutlivesJoin => {
                 (plan.sharing, plan.shards, plan.splits) = (Sharing::Later, 3, 0);
                 (plan.expiry_readers, plan.clients, plan.short_ttl_ms) = (3, 0, (10, 40));
                 (plan.clock_skew_us, plan.think_us) = (200 * MILLISECOND, 20 * MILLISECOND);
