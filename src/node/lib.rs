@@ -94,6 +94,7 @@ pub use ringfort_commands::{
 };
 pub use ringfort_store::rdb::{for_older_redis, without_flags};
 
+use membership::group_numbers::NO_GROUP;
 use metrics::slowlog::Slow;
 use recovery::{Directory, NodeStorage};
 use reply::io::ReplyRouter;
@@ -162,11 +163,11 @@ impl LoadedNode {
         }
         let mut by_worker: Vec<Vec<group::GroupReplica>> =
             (0..workers).map(|_| Vec::new()).collect();
-        let locations = GroupLocations::new(&maps.1, workers);
+        let locations = GroupLocations::new(&maps.1, 0, workers);
         for group in loaded.groups {
             by_worker[usize::from(locations.of(group.id).worker)].push(group);
         }
-        let mut parts = Vec::new();
+        let mut parts: Vec<WorkerParts> = Vec::new();
         for (number, mut groups) in by_worker.into_iter().enumerate() {
             groups.shrink_to_fit();
             let number = number as u16;
@@ -176,6 +177,15 @@ impl LoadedNode {
                 }
                 None => None,
             };
+            // A worker takes the hash seed, the databases and the semantics version from its first place.
+            if groups.is_empty() {
+                groups = vec![worker::places::empty_like(
+                    &parts[0].groups[0],
+                    NO_GROUP,
+                    &maps.1,
+                )];
+                shared.backups.add_group(groups[0].stored.file_id);
+            }
             let snapshots = WorkerSnapshots::on(loaded.disk.as_ref(), workers);
             let stats = shared.stats.workers()[usize::from(number)].clone();
             let io = ReplyRouter::new(

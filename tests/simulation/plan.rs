@@ -325,6 +325,10 @@ impl Plan {
     /// Adds the client that draws every command. No deliberate bug needs it, and any single failure would delay it.
     pub fn ordinary(seed: u64) -> Self {
         let mut plan = Self::new(seed, None);
+        // Some workers then have no group.
+        if seed % 8 == 7 && plan.workers_max > 1 {
+            plan.workers_max = 4;
+        }
         // It uses the same databases as these clients. A cache that has outgrown a quota may keep a node from serving.
         let has_room =
             !plan.has_databases && !plan.has_cluster_client && plan.cache_policy.is_none();

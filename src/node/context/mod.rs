@@ -98,13 +98,12 @@ impl Context {
 
     /// The number of databases.
     pub fn databases(&self) -> usize {
-        let first = self.groups.first();
-        first.map_or(0, |group| group.databases.count())
+        self.groups[0].databases.count()
     }
 
     /// The semantics version that all nodes know.
     pub fn semantics(&self) -> u16 {
-        self.groups.first().map_or(0, GroupReplica::semantics)
+        self.groups[0].semantics()
     }
 
     /// Whether all nodes have a capability.

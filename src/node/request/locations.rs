@@ -21,8 +21,8 @@ pub(crate) struct GroupLocation {
 }
 
 impl GroupLocations {
-    /// The locations when a node starts.
-    pub fn new(map: &GroupMap, workers: u16) -> Self {
+    /// The table of worker `number` when a node starts.
+    pub fn new(map: &GroupMap, number: u16, workers: u16) -> Self {
         let mut counts = vec![0; workers.into()];
         let mut add = |key: u16| {
             let worker = key % workers;
@@ -35,10 +35,15 @@ impl GroupLocations {
         for &group in &map.remembered()[map.founding().into()..] {
             groups.insert(group, add(map.worker_key(group)));
         }
+        // A worker without groups begins with this place.
+        let forgotten = (counts[usize::from(number)] == 0).then_some(GroupLocation {
+            worker: number,
+            place: 0,
+        });
         Self {
             groups,
             meta,
-            forgotten: None,
+            forgotten,
         }
     }
 

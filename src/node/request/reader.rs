@@ -101,7 +101,7 @@ impl RequestReader {
         names: Option<Arc<CommandNames>>,
     ) -> Self {
         Self {
-            locations: GroupLocations::new(&next_map, workers),
+            locations: GroupLocations::new(&next_map, number, workers),
             fine_map: finer(&map, &next_map),
             map,
             next_map,

@@ -22,7 +22,7 @@ mod memory;
 mod multikey;
 pub mod node_commands;
 mod offload;
-mod places;
+pub(crate) mod places;
 mod positions;
 mod raft;
 mod requests;
@@ -51,7 +51,7 @@ use ringfort_cluster::GroupMap;
 use ringfort_commands::CommandNames;
 use ringfort_durability::wal::Wal;
 use ringfort_settings::LiveView;
-use ringfort_store::{EventFilter, HashSeed, Rng};
+use ringfort_store::{EventFilter, Rng};
 
 use super::blocking::Blocking;
 use super::forward::Forwarding;
@@ -122,6 +122,7 @@ pub struct WorkerParts {
     pub workers: u16,
     /// [`RequestReader::map`] and [`RequestReader::next_map`].
     pub maps: (GroupMap, GroupMap),
+    /// At least one.
     pub groups: Vec<GroupReplica>,
     pub io: ReplyRouter,
     pub shared: Arc<Shared>,
@@ -137,9 +138,8 @@ impl Worker {
         let host = NodeHost::new(parts.shared.clone(), parts.number);
         parts.shared.busy_scripts.join(Some(parts.number));
         crate::host::answer_scripts(&parts.shared);
-        let first = parts.groups.first();
         let key_load = KeyLoadSampler::new(parts.shared.hot_keys.clone());
-        let hash_seed = first.map_or_else(HashSeed::default, |group| group.databases.seed());
+        let hash_seed = parts.groups[0].databases.seed();
         let names = CommandNames::of(parts.shared.settings.startup()).map(Arc::new);
         let reader = RequestReader::new(
             parts.maps.clone(),

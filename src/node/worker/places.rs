@@ -6,10 +6,20 @@ use ringfort_cluster::{GroupId, GroupMap};
 use ringfort_store::Databases;
 
 use super::Worker;
+use crate::group::GroupReplica;
 use crate::membership::group_numbers::{file_number, NO_GROUP};
 use crate::raft::topology::nodes_of;
 use crate::recovery::empty_group;
 use crate::request::locations::{GroupLocation, GroupLocations};
+
+/// A group without data or a replica, with the databases, limits and semantics version of `other`.
+pub(crate) fn empty_like(other: &GroupReplica, id: GroupId, map: &GroupMap) -> GroupReplica {
+    let like = &other.databases;
+    let databases = Databases::new(like.count(), like.seed(), *like.limits());
+    let mut group = empty_group(map, file_number(id, map.founding()), databases);
+    group.use_semantics(other.semantics());
+    group
+}
 
 impl Worker {
     /// Replaces the reader by one for these maps, and adds the places that they need.
@@ -51,14 +61,8 @@ impl Worker {
     ) -> GroupLocation {
         let free = (0..self.cx.groups.len()).find(|&place| self.is_free(place, map));
         let cx = &mut self.cx;
-        let (first, place) = (&cx.groups[0], free.unwrap_or(cx.groups.len()));
-        let databases = Databases::new(
-            cx.databases(),
-            cx.reader.hash_seed,
-            *first.databases.limits(),
-        );
-        let mut group = empty_group(map, file_number(id, map.founding()), databases);
-        group.use_semantics(first.semantics());
+        let place = free.unwrap_or(cx.groups.len());
+        let mut group = empty_like(&cx.groups[0], id, map);
         if let Some(placement) = cx.shared.topology.current().place_or_parents(id) {
             group.standing.nodes = nodes_of(placement, &[]);
         }

@@ -68,6 +68,21 @@ fn pushes_survive_moves_between_workers() {
     assert_eq!(node.connect().ask("LLEN dst"), format!(":{}", 3 * PUSHES));
 }
 
+/// The only group and the meta group take two of the workers. Connections go to all four in turn.
+#[test]
+fn a_worker_without_groups_serves_like_the_others() {
+    let node = NodeProcess::start(&["--workers", "4", "--shards", "1"]);
+    let connections = [(); 8].map(|()| node.connect());
+    for (count, mut connection) in (1..).zip(connections) {
+        for command in ["SELECT 3", "MULTI", "INCR a", "SWAPDB 1 2", "DBSIZE"] {
+            assert!(connection.ask(command).starts_with('+'), "{command}");
+        }
+        assert_eq!(connection.ask("EXEC"), "*3");
+        let replies = (&mut connection.0).lines().take(3).map(Result::unwrap);
+        assert_eq!(Vec::from_iter(replies), [&format!(":{count}"), "+OK", ":1"]);
+    }
+}
+
 #[test]
 fn commands_over_keys_of_both_workers_do_not_wait_for_each_other() {
     let node = two_workers();
