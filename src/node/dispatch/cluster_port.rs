@@ -13,15 +13,12 @@ use ringfort_commands::{
 use ringfort_protocol::Args;
 
 use crate::membership::view::ViewReader;
+use crate::multikey::own_slots::MAP_CHANGED;
 use crate::os::clock::monotonic_clock;
 use crate::state::NodeState;
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
-
-/// Cluster clients reload their map after a CLUSTERDOWN.
-const MAP_CHANGED: &str =
-    "CLUSTERDOWN the slot map has changed; the command was not applied: reload the map and retry";
 
 /// For this long after a change of the map, a client on a new connection may still hold the old one.
 const OLD_MAP_US: u64 = 600_000_000;

@@ -25,6 +25,10 @@ use crate::request::caller::Caller;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
 
+/// Cluster clients reload their map after a CLUSTERDOWN.
+pub(crate) const MAP_CHANGED: &str =
+    "CLUSTERDOWN the slot map has changed; the command was not applied: reload the map and retry";
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Job {
     Count,

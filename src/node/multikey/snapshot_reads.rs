@@ -12,7 +12,7 @@ use ringfort_protocol::OwnedArgs;
 
 use super::cost::has_many_keys;
 use super::exec_parts::split_exec;
-use super::own_slots::own_slots;
+use super::own_slots::{own_slots, MAP_CHANGED};
 use super::spread::{groups_for, split_and_join};
 use super::{many_keys, stream_reads, MultiKeyHost};
 use crate::capability::Capability;
@@ -35,8 +35,9 @@ pub(crate) fn is_part(command: &Registered) -> bool {
 /// `call` is an RF.EXECREAD whose commands split by group, or a read with a part for each key, stream or group.
 pub(crate) fn start(host: &mut impl MultiKeyHost, call: &Invocation, target: ReplyTo) {
     let is_known = matches!(call.command.command.name, "MGET" | "EXISTS");
+    let generation = || host.cx().shared.view.current().history.generation;
     let tries = Tries {
-        is_cluster: call.caller.is_cluster,
+        slot_map: call.caller.is_cluster.then(generation),
         ..Tries::default()
     };
     match is_known || host.cx().has(Capability::ORDERED_RUNS) {
@@ -50,7 +51,7 @@ pub(crate) fn start(host: &mut impl MultiKeyHost, call: &Invocation, target: Rep
 
 fn call_of(read: &SnapshotRead) -> Invocation<'_> {
     let mut call = read.request.invocation();
-    call.caller.is_cluster = read.tries.is_cluster;
+    call.caller.is_cluster = read.tries.slot_map.is_some();
     call
 }
 
@@ -138,6 +139,11 @@ pub(crate) fn repeat(host: &mut impl MultiKeyHost) {
 #[cold]
 fn repeat_all(host: &mut impl MultiKeyHost) {
     for mut read in std::mem::take(&mut host.cx_mut().io.queues.refused_reads) {
+        if has_lost_slots(host.cx(), &read) {
+            host.cx_mut()
+                .complete_error(read.request.target, MAP_CHANGED);
+            continue;
+        }
         let refusers = read.newer.iter().map(|it| it.0);
         read.tries.unread = refusers.filter(|it| read.tries.is_unread(*it)).collect();
         read.tries.count += 1;
@@ -149,6 +155,13 @@ fn repeat_all(host: &mut impl MultiKeyHost) {
         }
     }
     host.cx_mut().flush_wanted = true;
+}
+
+/// Whether a further try of a read of all keys may miss slots for which its client asks no other master.
+fn has_lost_slots(cx: &Context, read: &SnapshotRead) -> bool {
+    let is_outdated = |generation| generation < cx.shared.view.current().history.changed_in;
+    matches!(call_of(read).command.command.spread, Spread::Everywhere(_))
+        && read.tries.slot_map.is_some_and(is_outdated)
 }
 
 pub(super) fn run_locked(host: &mut impl MultiKeyHost, call: &Invocation, target: ReplyTo) {

@@ -100,8 +100,8 @@ pub struct Tries {
     pub count: u8,
     /// The groups that have refused all of them. The others have counted their hits and misses.
     pub unread: Vec<GroupId>,
-    /// It covers only the slots of which this node is the master.
-    pub is_cluster: bool,
+    /// It covers only the slots of which this node is the master. This is the generation of the slot map at the first try.
+    pub slot_map: Option<u64>,
 }
 
 impl Tries {
