@@ -80,6 +80,12 @@ impl EveryCommand {
 
     /// For a cluster without faults and other clients, where every round must complete.
     pub fn run_settled(&mut self, simulation: &mut Simulation) -> Result<(), String> {
+        // A segment that a bad network has delayed blocks its link for seconds after that fault has ended.
+        let context = &simulation.context;
+        let delay_us = context.traffic.last_arrival().saturating_sub(context.now());
+        if delay_us > 2 * context.plan.network.delay_us.1 {
+            simulation.run_for(delay_us + crate::plan::SECOND);
+        }
         // The return from a relay breaks the links once more, which disconnects subscribers.
         if simulation.processes().any(|it| it.has_used_relay()) {
             simulation.run_for(RELAY_US_MAX);

@@ -74,6 +74,14 @@ pub struct Traffic {
     owners: BTreeMap<SocketId, Owner>,
 }
 
+impl Traffic {
+    /// When the last segment that is on its way will arrive.
+    pub fn last_arrival(&self) -> Micros {
+        let all = self.in_flight.values().flatten();
+        all.map(|it| it.0).max().unwrap_or(0)
+    }
+}
+
 impl Context {
     /// Opens a client's connection. It can be written to at once.
     pub fn connect(&mut self, machine: usize, port: u16, owner: Option<Owner>) -> SocketId {
