@@ -331,6 +331,8 @@ pub struct StageHead {
     pub follows_push: bool,
     /// The reply waits until the vote is on disk.
     pub awaits_sync: bool,
+    /// The coordinator has messages, so the reply waits for those of the group's earlier commits.
+    pub publishes: bool,
     pub participants: SmallVec<[u32; 8]>,
 }
 
@@ -344,7 +346,8 @@ impl StageHead {
                 | u8::from(self.wants_replies) << 1
                 | u8::from(self.is_run) << 2
                 | u8::from(self.follows_push) << 3
-                | u8::from(self.awaits_sync) << 4,
+                | u8::from(self.awaits_sync) << 4
+                | u8::from(self.publishes) << 5,
         );
         head.extend(group_ids::words(&self.participants).flatten());
         head
@@ -362,6 +365,7 @@ impl StageHead {
             is_run: flags & 4 != 0,
             follows_push: flags & 8 != 0,
             awaits_sync: flags & 16 != 0,
+            publishes: flags & 32 != 0,
             participants: group_ids::read(shards).collect(),
         })
     }

@@ -88,6 +88,9 @@ impl Capability {
     pub const PUBLISH_TIMES: Self = Self::since(12);
     /// Workers confirm on request that they have published the messages of their commits.
     pub const CATCH_UPS: Self = Self::since(12);
+    /// RF.PUBLISH.
+    pub const MESSAGES_IN_COMMITS: Self =
+        Self::since(ringfort_commands::transactions::messages::PUBLISH_SINCE);
     /// The workers that receive a message agree on its place among the others.
     pub const ORDERED_MESSAGES: Self = Self::since(12);
     /// Nodes know which of each other's subscribers came by a replica port.

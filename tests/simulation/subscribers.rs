@@ -1,6 +1,6 @@
 //! Pub/Sub. Each publisher's connection numbers its messages. A subscriber must get them in order
-//! and without a gap, from the confirmation of its subscription for as long as it stays connected. Until the first fault,
-//! it must also get a message before any that was published after the reply to it. A PUBLISH that gets an error leaves no gap.
+//! and without a gap, from the confirmation of its subscription for as long as it stays connected. It must not get
+//! a message after one that was published after the reply to it, and until the first fault it must not lack it then. A PUBLISH that gets an error leaves no gap.
 //!
 //! Each subscription has its own channel. On a shared one, it could get a message that was sent for
 //! an earlier subscriber, before the publisher's node has learned of the new one. So on the shared channel, the only check is
@@ -38,6 +38,13 @@ struct Gap {
     ends: (u64, u64),
 }
 
+struct Acknowledged {
+    publisher: String,
+    number: u64,
+    /// There had been no fault, so it cannot be lost.
+    is_certain: bool,
+}
+
 struct Connection {
     socket: SocketId,
     number: u64,
@@ -50,10 +57,12 @@ struct Connection {
     due: BTreeMap<String, u64>,
     /// A publisher's unanswered messages, each with its channel if that subscription was confirmed.
     unanswered: VecDeque<(u64, Option<u64>)>,
-    /// The publisher and number of the last acknowledged message to the confirmed subscription.
-    acknowledged: Option<(String, u64)>,
+    /// The last acknowledged message to the confirmed subscription.
+    acknowledged: Option<Acknowledged>,
     /// What that was when each message was published.
-    predecessors: BTreeMap<String, (String, u64)>,
+    predecessors: BTreeMap<String, Acknowledged>,
+    /// By publisher: the last message that a later one has passed.
+    passed: BTreeMap<String, u64>,
     /// The messages of the shared channel, each with the number of those before it.
     shared: BTreeMap<String, usize>,
 }
@@ -84,6 +93,7 @@ impl Subscribers {
                 unanswered: VecDeque::new(),
                 acknowledged: None,
                 predecessors: BTreeMap::new(),
+                passed: BTreeMap::new(),
                 shared: BTreeMap::new(),
             }
         });
@@ -216,7 +226,11 @@ impl Subscribers {
             return Ok(());
         };
         let publisher = publisher.number.to_string();
-        subscriber.acknowledged = is_calm.then(|| (publisher.clone(), number));
+        subscriber.acknowledged = Some(Acknowledged {
+            publisher: publisher.clone(),
+            number,
+            is_certain: is_calm,
+        });
         subscriber.due.entry(publisher.clone()).or_insert(number);
         subscriber.check_start(&publisher)
     }
@@ -228,12 +242,24 @@ impl Connection {
             .split_once(' ')
             .and_then(|it| Some((it.0, it.1.parse().ok()?)));
         let (publisher, number) = parsed.ok_or(format!("nobody has published {message:?}"))?;
-        if let Some((other, earlier)) = self.predecessors.remove(message) {
-            if self.received.get(&other).is_none_or(|it| it.1 < earlier) {
+        if let Some(Acknowledged {
+            publisher: other,
+            number: earlier,
+            is_certain,
+        }) = self.predecessors.remove(message)
+        {
+            if is_certain && self.received.get(&other).is_none_or(|it| it.1 < earlier) {
                 return Err(format!(
                     "a subscriber gets {message:?} before message {earlier} of publisher {other}, which was acknowledged earlier"
                 ));
             }
+            let passed = self.passed.entry(other).or_default();
+            *passed = earlier.max(*passed);
+        }
+        if self.passed.get(publisher) >= Some(&number) {
+            return Err(format!(
+                "a subscriber gets {message:?} after a message that was published after the reply to it"
+            ));
         }
         let first = self.received.get(publisher).map_or(number, |it| it.0);
         match self.received.insert(publisher.into(), (first, number)) {

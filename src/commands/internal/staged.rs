@@ -26,7 +26,7 @@ use crate::framework::spec::{Arity, Command, KeyFlags, Run};
 use crate::held_reads::run_or_hold;
 use crate::internal::effects::{slot_flushes, DatabaseWrite};
 use crate::transactions::guards::{is_stamp, VERSIONS_SINCE};
-use crate::transactions::items::{Item, Items};
+use crate::transactions::items::{is_message, Item, Items};
 use crate::transactions::packed;
 use crate::transactions::packed::Packing;
 use crate::{for_each_key, registry, run_on, tally, Call, CommandError, CommandResult, Registered};
@@ -525,7 +525,7 @@ impl Trial {
 pub fn is_stageable(command: &Registered) -> bool {
     let spec = command.command;
     let is_plain = matches!(spec.run, Run::Read(_) | Run::View(_) | Run::Write(_))
-        || matches!(spec.run, Run::Databases(_)) && !spec.keys.is_empty();
+        || matches!(spec.run, Run::Databases(_)) && (!spec.keys.is_empty() || is_message(command));
     is_plain && !spec.is_scripting() && spec.keys_within.is_none()
 }
 
@@ -546,6 +546,7 @@ pub(super) mod tests {
             is_locked: false,
             is_run: false,
             follows_push: false,
+            publishes: false,
             awaits_sync: false,
             wants_replies: true,
             participants: participants.into(),
@@ -669,6 +670,7 @@ pub(super) mod tests {
                 is_locked: false,
                 is_run: false,
                 follows_push: false,
+                publishes: false,
                 awaits_sync: false,
                 wants_replies: false,
                 participants: [0][..].into(),

@@ -140,6 +140,10 @@ impl Effects {
         Self(lay_out(&mut words.into_iter()))
     }
 
+    pub fn push(&mut self, effect: &Effect) {
+        put_effect(&mut self.0, effect);
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.as_args().is_empty()
     }

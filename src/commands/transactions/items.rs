@@ -325,3 +325,11 @@ pub fn with_found_keys(args: &Args, keys: &WantedKeys) -> Option<OwnedArgs> {
 }
 
 pub const EXEC_CONFINED: &str = "RF.EXECCONFINED";
+
+/// `RF.PUBLISH topic channel message reply` (`messages.rs`).
+pub const PUBLISH: &str = "RF.PUBLISH";
+
+#[inline]
+pub fn is_message(command: &Registered) -> bool {
+    command.command.name == PUBLISH
+}

@@ -138,7 +138,7 @@ impl GroupReplica {
                 large = ringfort_store::with_uncounted_lookups(run);
                 has_more && large.is_none()
             });
-            // The node that proposed the entry publishes the messages of its scripts.
+            // The node that proposed the entry publishes its messages.
             drop(scripting::take_published_after(own_messages));
             let progress = Progress::after(applying.progress.writes, 0);
             return large.is_none_or(|(_, why)| self.pause(entry, why, None, progress));
@@ -278,18 +278,19 @@ impl GroupReplica {
                     None => continue,
                 }
             }
+            let is_packed = pending.command.command.keys_within.is_some();
+            let messages =
+                (is_packed || pending.command.step.is_some()).then(scripting::published_count);
             match applying.progress.attached.pop_if(|it| it.0 == at) {
                 Some((_, values)) => self.run_with(pending, &call, values),
-                None if pending.command.command.keys_within.is_some()
-                    && is_exec(pending, &call) =>
-                {
-                    self.run_exec(pending, &call);
-                }
+                None if is_packed && is_exec(pending, &call) => self.run_exec(pending, &call),
                 None if self.run_write(pending, &call, elements_max) => {}
                 None if pending.is_atomic => _ = self.run_write(pending, &call, usize::MAX),
                 None => return Some((at, Hindrance::Write(self.large_work(pending, &call)))),
             }
+            replies.set_published(messages.is_some_and(|it| scripting::published_count() > it));
             self.finish_write(pending, &call.args, run, applying, replies);
+            replies.set_published(false);
             if replies.awaits_anchors() && commands.list[at].command.command.name == ANCHOR {
                 self.run_anchored(call.arg(1), applying.stamp, replies);
             }

@@ -37,7 +37,7 @@ pub trait ReplySink {
         self.reply(pending, args, outline);
     }
 
-    /// Whether the next reply is that of a script that has published.
+    /// Whether the next reply is that of a script or transaction that has published.
     fn set_published(&mut self, _has_published: bool) {}
 
     /// Where to put locked values for a coordinator in this process. Called before the reply.

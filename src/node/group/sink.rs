@@ -5,6 +5,7 @@ use ringfort_cluster::GroupId;
 use ringfort_commands::held_reads::HeldRead;
 use ringfort_commands::internal::exclusive::lists_all;
 use ringfort_commands::scripting::PUT_OFF;
+use ringfort_commands::steps::Step;
 use ringfort_commands::transactions::items::has_guards;
 use ringfort_commands::{for_each_key, tally, Call};
 use ringfort_protocol::Args;
@@ -160,10 +161,15 @@ fn reply_to_any(io: &mut ReplyRouter, pending: &PendingCommand, args: &Args, rep
             reply: reply.to_vec(),
             after: None,
         });
-    } else if io.has_published {
+    } else if io.has_published || pending.command.step.is_some() && precedes_messages(args) {
         return (io.queues.publishers_replies).push((pending.target, reply.to_vec()));
     }
     io.complete(pending.target, reply);
+}
+
+/// Whether a step asks for the vote on a transaction whose coordinator will publish.
+fn precedes_messages(step: &Args) -> bool {
+    matches!(Step::of(step), Some((_, Step::Stage(head))) if head.publishes)
 }
 
 impl Forwarded {

@@ -4,7 +4,7 @@ use ringfort_commands::framework::registry::ASSEMBLE;
 use ringfort_commands::internal::sessions::is_session_command;
 use ringfort_commands::internal::uploads::{DISCARD, UPLOAD};
 use ringfort_commands::scripting::{is_confined_to_its_keys, script_digest, with_script};
-use ringfort_commands::transactions::items::{Item, Items};
+use ringfort_commands::transactions::items::{Item, Items, PUBLISH};
 use ringfort_commands::{for_each_key, Registered, Run, Spread};
 use ringfort_protocol::Args;
 use ringfort_store::Databases;
@@ -33,7 +33,7 @@ impl WrittenKeys {
         match (command.single_key, spec.name) {
             (Some(at), _) if is_plain && is_small => write(args.at(at)),
             (Some(at), ASSEMBLE) => write(args.at(at)),
-            (_, UPLOAD | DISCARD) => {}
+            (_, UPLOAD | DISCARD | PUBLISH) => {}
             (_, name) if is_plain && is_small && names_its_keys(spec.spread, name) => {
                 for_each_key(spec, args, |at, _| write(args.at(at)));
             }

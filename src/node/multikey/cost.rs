@@ -1,6 +1,6 @@
 //! Estimates the cost of a multi-key command, to decide whether a worker may run it inline.
 
-use ringfort_commands::transactions::items::Items;
+use ringfort_commands::transactions::items::{is_message, Items};
 use ringfort_commands::{for_each_key, Registered, Spread};
 
 use crate::request::invocation::Invocation;
@@ -28,9 +28,10 @@ pub fn visits_whole_values(invocation: &Invocation) -> bool {
         command.single_key.is_none() && !is_by_key || command.command.name == "MGET"
     };
     match invocation.command.command.keys_within {
-        Some(_) => {
-            Items::new(invocation.args).any(|it| it.command().is_some_and(|it| visits(it.1)))
-        }
+        Some(_) => Items::new(invocation.args).any(|it| {
+            it.command()
+                .is_some_and(|it| visits(it.1) && !is_message(it.1))
+        }),
         None => visits(invocation.command),
     }
 }

@@ -3,7 +3,9 @@
 
 use ringfort_cluster::GroupId;
 use ringfort_commands::internal::staged::is_stageable;
-use ringfort_commands::transactions::items::{Item, Items, UNCOUNTED};
+use ringfort_commands::scripting::Said;
+use ringfort_commands::transactions::items::{is_message, Item, Items, UNCOUNTED};
+use ringfort_commands::transactions::messages::message_of;
 use ringfort_commands::{for_each_key, Merge, Spread};
 use ringfort_protocol::{Args, OwnedArgs};
 
@@ -16,6 +18,8 @@ pub(crate) struct ExecParts {
     /// Ordered by group.
     pub parts: Vec<(GroupId, OwnedArgs)>,
     pub layout: ExecLayout,
+    /// No part has them.
+    pub messages: Vec<Said>,
 }
 
 /// None if the call is no RF.EXEC, or a command needs keys of several groups at once.
@@ -26,7 +30,7 @@ pub(crate) fn split_exec(
     call.command.command.keys_within?;
     let (args, mut parts) = (&call.args, Vec::<(GroupId, OwnedArgs)>::new());
     let (mut items, mut sources) = (Items::new(*args), Vec::new());
-    let bytes = args.payload_bytes();
+    let (bytes, mut messages) = (args.payload_bytes(), Vec::new());
     let part_of = |parts: &mut Vec<(GroupId, OwnedArgs)>, group: GroupId| {
         let found = parts.binary_search_by_key(&group, |part| part.0);
         if let Err(at) = found {
@@ -59,6 +63,12 @@ pub(crate) fn split_exec(
                     sources.push(ReplySource::Group(group));
                     continue;
                 }
+                if is_message(command) {
+                    let (message, reply) = message_of(&args)?;
+                    messages.push(message);
+                    sources.push(ReplySource::Known(reply.to_vec()));
+                    continue;
+                }
                 let merge = merge_of(&within)?;
                 let (pieces, join) = split_and_join(&within, merge, &group_of);
                 for (number, (group, piece)) in pieces.iter().enumerate() {
@@ -74,7 +84,11 @@ pub(crate) fn split_exec(
     }
     let groups = parts.iter().map(|part| part.0).collect();
     let layout = ExecLayout { groups, sources };
-    (!parts.is_empty()).then_some(ExecParts { parts, layout })
+    (!parts.is_empty()).then_some(ExecParts {
+        parts,
+        layout,
+        messages,
+    })
 }
 
 fn item_of(database: u16, piece: &Args, is_counted: bool) -> OwnedArgs {

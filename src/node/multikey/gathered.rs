@@ -103,16 +103,10 @@ impl GatheredOutcome {
 #[derive(Default)]
 pub struct Notifications {
     pub events: Vec<KeyedEvent>,
-    /// The messages that its scripts published.
+    /// The messages that it has published.
     pub messages: Vec<Said>,
     /// See [`Gathered::access`].
     pub reads: Vec<ReadOfCopy>,
-}
-
-impl Notifications {
-    pub fn is_empty(&self) -> bool {
-        self.events.is_empty() && self.messages.is_empty()
-    }
 }
 
 pub struct ScratchDatabases {

@@ -160,7 +160,7 @@ fn run_pubsub_action(worker: &mut impl NotifyHost, action: PubsubAction) {
         PubsubAction::PassAck(..) => {} // The ID is invalid.
         PubsubAction::Disconnect(client, conn) => disconnect(worker, vec![(client, conn)]),
         PubsubAction::Missed(gap, messages) => {
-            (0..messages).for_each(|_| count_dropped(links.cx));
+            links.cx.io.stats.messages_dropped.add(messages as u64);
             disconnect_subscribers(worker, &gap);
         }
         PubsubAction::InvalidateAll => notifier.caches.invalidate_all(&links.cx.io),

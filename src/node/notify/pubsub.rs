@@ -413,11 +413,7 @@ impl PubSub {
         self.has_published.set(true);
         self.interests.activity.note();
         let to = self.interests.destinations(topic, channel);
-        let here = to.here - self.subscribers.borrow().hidden_receivers(topic, channel);
-        let receivers = match reach {
-            ClientReach::Cluster => here + to.elsewhere,
-            ClientReach::Node | ClientReach::ReplicaPort => here,
-        };
+        let receivers = self.receivers_among(&to, reach, topic, channel);
         if to.is_empty() {
             return receivers;
         }
@@ -430,11 +426,38 @@ impl PubSub {
             self.is_posting.set(true);
             self.act(PubsubAction::Post(published, to));
         } else {
+            if topic != Topic::Commands {
+                self.incoming.note_own_message();
+            }
             let published = Arc::new(published);
             (to.nodes.iter()).for_each(|it| self.act(PubsubAction::ToNode(*it, published.clone())));
             self.send_to_workers(&to.workers, &published);
         }
         receivers
+    }
+
+    /// What [`PubSub::publish`] would return.
+    pub(crate) fn receivers(&self, reach: ClientReach, topic: Topic, channel: &[u8]) -> u64 {
+        self.receivers_among(
+            &self.interests.destinations(topic, channel),
+            reach,
+            topic,
+            channel,
+        )
+    }
+
+    fn receivers_among(
+        &self,
+        to: &Destinations,
+        reach: ClientReach,
+        topic: Topic,
+        channel: &[u8],
+    ) -> u64 {
+        let here = to.here - self.subscribers.borrow().hidden_receivers(topic, channel);
+        match reach {
+            ClientReach::Cluster => here + to.elsewhere,
+            ClientReach::Node | ClientReach::ReplicaPort => here,
+        }
     }
 
     /// Whether a message on this channel could not be delivered at once.

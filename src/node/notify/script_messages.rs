@@ -1,7 +1,7 @@
-//! Publishes the messages of scripts. Like PUBLISH, a script is answered once its subscribers have them, so that no message which is
+//! Publishes the messages of scripts and transactions. Like PUBLISH, these are answered once the subscribers have them, so that no message which is
 //! published after that reply can pass them.
 
-use ringfort_commands::scripting::Said;
+use ringfort_commands::scripting::{take_published, Said};
 use ringfort_commands::ClientReach;
 
 use super::{run_actions, NotifyHost};
@@ -33,7 +33,34 @@ pub(crate) fn publish<H: NotifyHost>(
     messages: &[Said],
     answer: impl FnOnce(&mut H) + Send + 'static,
 ) {
-    if travel(host, messages) {
+    let waits = travel(host, messages);
+    send(host, messages, waits, answer);
+}
+
+/// Publishes the messages of the entries that a group has just applied, and sends the replies that follow them.
+#[inline]
+pub(crate) fn publish_applied(host: &mut impl NotifyHost) {
+    let messages = take_published();
+    let replies = std::mem::take(&mut host.cx_mut().io.queues.publishers_replies);
+    if messages.is_empty() && replies.is_empty() {
+        return;
+    }
+    let has_earlier =
+        !host.notifier().0.pubsub.outgoing.is_empty() && !planted!(ScriptAnsweredEarly);
+    let waits = travel(host, &messages) || has_earlier;
+    send(host, &messages, waits, move |it| {
+        (replies.into_iter()).for_each(|(to, reply)| it.cx_mut().io.complete_with(to, reply));
+    });
+}
+
+/// `waits`: `answer` runs once this worker's messages so far, and these, are delivered.
+fn send<H: NotifyHost>(
+    host: &mut H,
+    messages: &[Said],
+    waits: bool,
+    answer: impl FnOnce(&mut H) + Send + 'static,
+) {
+    if waits {
         let target = host.call_back_later(|host, _| answer(host));
         (host.notifier().0.pubsub.unconfirmed).push((target, Vec::new()));
         host.cx_mut().flush_wanted = true;

@@ -12,6 +12,7 @@
 
 mod exclusive;
 mod locking;
+mod messages;
 mod parallel;
 mod power_cuts;
 mod queueing;
@@ -23,6 +24,7 @@ use ringfort_cluster::{GroupId, MapVersion};
 use ringfort_commands::internal::redo::Share;
 use ringfort_commands::internal::two_phase::Effects;
 use ringfort_commands::report::DatabaseSize;
+use ringfort_commands::scripting::Said;
 use ringfort_commands::steps::{
     split_serial, Answer, Ending, LockMode, Query, StepError, StepKind, Ticket, STALLED,
 };
@@ -256,6 +258,9 @@ pub struct Coordinator {
     pub map_version: MapVersion,
     /// If it is exclusive: the size of each database, by its number, in the groups that are locked.
     pub key_totals: Option<Vec<DatabaseSize>>,
+    /// What it publishes if it commits, and whether a group can do that for it.
+    pub messages: Vec<Said>,
+    pub may_log_messages: bool,
     listings: exclusive::Listings,
     /// How the groups' replies make up the client's, if they run its commands.
     layout: Option<(ExecLayout, Proto)>,
@@ -290,6 +295,8 @@ impl Coordinator {
             sealed_at: None,
             map_version: MapVersion::ZERO,
             key_totals: None,
+            messages: Vec::new(),
+            may_log_messages: false,
             listings: Default::default(),
             layout: None,
             stage: Stage::Over,
@@ -475,6 +482,8 @@ impl Coordinator {
         match (self.protocol, largest.unwrap_or(0)) {
             (Protocol::Optimistic, ..=STAGE_BYTES_MAX) => self.stage_all(),
             (Protocol::Optimistic, _) => self.give_up(CoordinatorAction::Retry),
+            // Its messages must not be passed by those of the next transaction on its keys.
+            (Protocol::Parallel, 0) if !self.messages.is_empty() => self.stage_all(),
             (Protocol::Parallel, 1..=STAGE_BYTES_MAX) => self.stage_writers(),
             _ => self.prepare_all(),
         }

@@ -167,7 +167,7 @@ pub(super) struct RunningTransaction {
     pub has_predicted: bool,
     /// The large values of its effects, by group. Groups of this process take them without a copy.
     outputs: BTreeMap<GroupId, Vec<Gathered>>,
-    /// The events and messages to publish after the commit.
+    /// The events to publish after the commit.
     pub notifications: Notifications,
     debt: Option<Debt>,
     pub paused: Option<Paused>,
@@ -282,6 +282,10 @@ pub(crate) fn on_worked(host: &mut impl TxnHost, number: u32, worked: Worked) {
 pub(super) fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>) {
     loop {
         note_debt(host, number);
+        let running = host.transactions().running.get_mut(&number);
+        if let Some(messages) = running.and_then(|it| it.coordinator.take_messages()) {
+            return script_messages::publish(host, &messages, move |it| advance(it, number, steps));
+        }
         send_steps(host, number, std::mem::take(&mut steps));
         let transactions = host.transactions();
         let all = &mut transactions.running;
@@ -335,9 +339,7 @@ pub(super) fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>
                     timing::count_blind_write(&host.cx().io, &request);
                     host.record_reads(notifications.reads, true);
                     host.cx_mut().io.note_events(notifications.events);
-                    script_messages::publish(host, &notifications.messages, move |it| {
-                        respond(it, request, &reply)
-                    });
+                    respond(host, request, &reply);
                 }
             }
             Some(action) => {
@@ -362,7 +364,10 @@ pub(super) fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>
 
 fn note_debt(host: &mut impl TxnHost, number: u32) {
     let running = host.transactions().running.get(&number);
-    if running.is_some_and(|it| it.debt.is_none() && !it.notifications.is_empty()) {
+    let notifies = |it: &RunningTransaction| {
+        !it.notifications.events.is_empty() || !it.coordinator.messages.is_empty()
+    };
+    if running.is_some_and(|it| it.debt.is_none() && notifies(it)) {
         let debt = Some(owe(host));
         (host.transactions().running.entry(number)).and_modify(|it| it.debt = debt);
     }
@@ -441,6 +446,7 @@ impl RunningTransaction {
             }
             Ok((outcome, effects)) => {
                 self.notifications = outcome.notifications;
+                self.coordinator.messages = std::mem::take(&mut self.notifications.messages);
                 if outcome.has_lost_commands {
                     self.coordinator.protection = Protection::Syncs;
                 }

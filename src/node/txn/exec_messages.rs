@@ -1,4 +1,5 @@
-//! The PUBLISH and subscribe commands of an EXEC. They run after the commit, but must act as if they were part of it.
+//! The PUBLISH and subscribe commands of an EXEC. A PUBLISH is usually [part of the commit](is_in_commit). The others run after
+//! it, but must act as if they were part of it.
 //!
 //! - A new subscription is *reserved* before the commit. It then counts, and receives what others publish in answer to the commit.
 //! - If a guard can abort the transaction, it is reserved while the commit [pauses](super::pause), when the guards have held.
@@ -6,14 +7,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringfort_commands::transactions::messages::SubscriptionChange;
+use ringfort_commands::transactions::messages::{publish_args, SubscriptionChange};
 use ringfort_commands::transactions::pauses::OwnMessages;
 use ringfort_commands::transactions::{Queue, Reservation, Steps};
-use ringfort_commands::{Registered, Session, Topic};
+use ringfort_commands::{ClientReach, Registered, Session, Topic};
 use ringfort_protocol::replies::ReplyReader;
-use ringfort_protocol::Args;
+use ringfort_protocol::{Args, OwnedArgs};
 
 use super::multi::{is_script, ExecHost};
+use crate::capability::Capability;
 use crate::clients::OpenConn;
 use crate::context::Context;
 use crate::notify::script_messages::answer_script;
@@ -36,6 +38,24 @@ pub fn is_publish(args: &Args) -> bool {
     [&b"PUBLISH"[..], b"SPUBLISH"]
         .iter()
         .any(|it| args.at(0).eq_ignore_ascii_case(it))
+}
+
+/// Whether the PUBLISH commands of a transaction that uses keys can be part of its commit, which makes that a write.
+pub(super) fn is_in_commit(cx: &Context, session: &Session, queue: &Queue) -> bool {
+    cx.has(Capability::MESSAGES_IN_COMMITS)
+        && (queue.writes || !session.is_readonly && !session.is_on_replica_port)
+        && queue.commands().all(|it| subscription_of(it.0).is_none())
+        && !planted!(MessagesFollowCommit)
+}
+
+/// The RF.PUBLISH for such a command.
+pub(super) fn in_commit(host: &mut impl NotifyHost, session: &Session, args: &Args) -> OwnedArgs {
+    let (topic, reach) = match args.at(0).eq_ignore_ascii_case(b"PUBLISH") {
+        true => (Topic::Channel, session.reach()),
+        false => (Topic::ShardChannel, ClientReach::Cluster),
+    };
+    let receivers = host.notifier().0.pubsub.receivers(reach, topic, args.at(1));
+    publish_args(topic, args.at(1), args.at(2), receivers)
 }
 
 /// Whether the commit of a transaction has to pause for its PUBLISH and subscribe commands.

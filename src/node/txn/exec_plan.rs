@@ -20,7 +20,7 @@ use ringfort_commands::{
 };
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply};
 
-use super::exec_messages::{is_publish, needs_pause, subscription_of, Subscriptions};
+use super::exec_messages::{self, is_publish, needs_pause, subscription_of, Subscriptions};
 use super::multi::{is_script, ExecHost};
 use crate::capability::Capability;
 use crate::clients::OpenConn;
@@ -104,6 +104,8 @@ struct Planner<'a> {
     packs_searches: Option<bool>,
     /// `None` until the first aside that uses [messages](Use::Messages).
     marks_messages: Option<bool>,
+    /// `None` until the first PUBLISH.
+    packs_messages: Option<bool>,
     subscriptions: Subscriptions,
     /// The place of the first login whose result is unknown, because its user may have changed since it was queued.
     unknown_login: Option<usize>,
@@ -182,6 +184,7 @@ impl<'a> Planner<'a> {
             proto: session.proto,
             packs_searches: None,
             marks_messages: None,
+            packs_messages: None,
             subscriptions: Subscriptions::default(),
             unknown_login: None,
         }
@@ -243,6 +246,10 @@ impl<'a> Planner<'a> {
                 let has_indexes = host.drops_indexes(session, conn, &aside());
                 self.add_flush(name, aside(), has_indexes);
             }
+        } else if is_publish(&args) && self.packs_message(host.cx(), session) {
+            let publish = exec_messages::in_commit(host, session, &args);
+            messages::pack_publish(&mut self.packing, database, &publish);
+            return host.cx().io.stats.called_often(command.id, 1, 0);
         } else if is_publish(&args) || subscription_of(command).is_some() {
             return self.add_messages(host, session, command, aside());
         } else {
@@ -254,6 +261,18 @@ impl<'a> Planner<'a> {
         if command.is_write {
             self.contents.writes.add(place);
         }
+    }
+
+    /// A message must not pass an aside that stands before it.
+    fn packs_message(&mut self, cx: &Context, session: &Session) -> bool {
+        let (queue, has_guards) = (self.queue, self.contents.has_guards);
+        let is_packed = |(it, args): (_, Args)| can_be_packed(it, &args) || is_script(it);
+        let decide = || {
+            (has_guards || queue.commands().any(is_packed))
+                && exec_messages::is_in_commit(cx, session, queue)
+        };
+        *self.packs_messages.get_or_insert_with(decide)
+            && (self.asides.iter()).all(|it| it.aside.task == AsideTask::KeepScript)
     }
 
     fn packs_searches(&mut self, cx: &Context) -> bool {

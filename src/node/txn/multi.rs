@@ -258,6 +258,9 @@ fn exec(host: &mut impl ExecHost, session: &mut Session, conn: &OpenConn, wanted
             if !pipeline::takes(host.cx_mut(), &call, plan, ScriptFacts::default()) {
                 host.execute(&call, plan);
             }
+            if session.subscribed.is_any() {
+                host.cx_mut().io.outbox(conn).hold_messages();
+            }
         }
         Ok(steps) => {
             session.steps = Some(Box::new(steps));

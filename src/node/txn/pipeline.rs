@@ -3,7 +3,7 @@
 use ringfort_cluster::{GroupId, Slot};
 use ringfort_commands::internal::staged::is_stageable;
 use ringfort_commands::scripting::ScriptText;
-use ringfort_commands::transactions::items::{Item, Items};
+use ringfort_commands::transactions::items::{is_message, Item, Items};
 use ringfort_commands::transactions::on_copies::may_read_more;
 use ringfort_commands::{for_each_key, Flags, Run, Session};
 
@@ -167,6 +167,7 @@ fn splits(cx: &Context, call: &Invocation) -> bool {
 pub(super) fn has_parts_within(cx: &Context, call: &Invocation) -> bool {
     let mut has_commands = false;
     let splits_within = |item: Item| match item.command() {
+        Some((_, command, _)) if is_message(command) => true,
         Some((database, command, args)) => {
             let line = CommandLine::expecting(command, args);
             has_commands = true;

@@ -109,6 +109,7 @@ pub(super) fn start(
     }
     (coordinator.sealed_at, coordinator.map_version) = (sealed_at, cluster.map.version());
     (coordinator.is_run, coordinator.follows_push) = (request.is_run, request.follows_push);
+    coordinator.may_log_messages = cx.has(Capability::MESSAGES_IN_COMMITS);
     if !request.is_separable {
         coordinator.protection = cluster.protection;
     }
@@ -185,12 +186,9 @@ fn by_commands(
     }
     let participant = |(group, items)| Participant::with_effects(group, Effects::of_items(items));
     let participants = split.parts.into_iter().map(participant).collect();
-    Some(Coordinator::of_parts(
-        id,
-        participants,
-        split.layout,
-        call.caller.proto,
-    ))
+    let mut coordinator = Coordinator::of_parts(id, participants, split.layout, call.caller.proto);
+    coordinator.messages = split.messages;
+    Some(coordinator)
 }
 
 /// The coordinator of an MSET.

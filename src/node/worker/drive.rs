@@ -315,11 +315,7 @@ impl Worker {
             self.cx.shared.topology.wake();
         }
         self.raft.publish_topology(&self.cx, place);
-        let messages = ringfort_commands::scripting::take_published();
-        let replies = std::mem::take(&mut self.cx.io.queues.publishers_replies);
-        notify::script_messages::publish(self, &messages, move |it| {
-            (replies.into_iter()).for_each(|(to, reply)| it.cx.io.complete_with(to, reply));
-        });
+        notify::script_messages::publish_applied(self);
         if self.cx.groups[place].databases.is_watched() {
             let group = &mut self.cx.groups[place];
             self.blocking

@@ -1,12 +1,14 @@
-//! PUBLISH and SUBSCRIBE in a MULTI act as in one step, although they run after its commit.
+//! PUBLISH and SUBSCRIBE in a MULTI act as in one step with its commit.
 
 use std::io::Write;
 
 use ringfort::node::os::simulated::PLANTED_BUG;
+use ringfort_cluster::sim::Shape;
 use ringfort_commands::scripting::sha1_hex;
 
 use super::support::{
-    ask, both_ways, next_reply, sleep, whole, with_separate_groups, TestCluster, TestConnection,
+    ask, both_ways, next_reply, sleep, whole, with, with_separate_groups, TestCluster,
+    TestConnection,
 };
 use crate::plan::MILLISECOND;
 
@@ -213,5 +215,78 @@ fn a_ping_that_passes_the_messages_of_a_commit_is_found() {
     with_separate_groups(|| {
         PLANTED_BUG.get_or_init(|| "PingPassesMessages");
         assert!(is_a_message_left_behind());
+    });
+}
+
+/// Three nodes increment one key and publish, all at once. Returns whether the messages have ever had another order than the numbers.
+fn does_a_message_pass_an_earlier_commit() -> bool {
+    let cluster = TestCluster::start();
+    let count = "redis.call([[PUBLISH]],[[news]],ARGV[1])return(redis.call([[INCR]],KEYS[1]))";
+    let mut subscriber = cluster.connect(0);
+    whole(&mut subscriber, &["SUBSCRIBE", "news"]);
+    let mut clients = [0, 1, 2].map(|at| cluster.connect(at));
+    (0..2 * 216).any(|round: u32| {
+        for (at, client) in clients.iter_mut().enumerate() {
+            let commands = match round / 6u32.pow(at as u32) % 6 {
+                0 => format!("MULTI; INCR n; PUBLISH news {at}; EXEC"),
+                1 => format!("MULTI; INCR n; PUBLISH news {at}; MSET a 1 b 1 c 1; EXEC"),
+                2 => format!("MULTI; EVAL {count} 1 n {at}; PUBLISH other 1; EXEC"),
+                3 => format!("EVAL {count} 1 n {at}"),
+                4 => format!("EVAL {count} 1 n {at}; GET a; GET b"),
+                _ => format!("EVAL {count} 3 n a b {at}"),
+            };
+            send(client, &format!("{commands}; PING end"));
+        }
+        let mut order = Vec::from_iter(clients.iter_mut().enumerate().map(|(at, client)| {
+            let lines = std::iter::repeat_with(|| next_reply(client)).take_while(|it| it != "end");
+            let numbers =
+                Vec::from_iter(lines.filter_map(|it| it.strip_prefix(':')?.parse::<u32>().ok()));
+            (numbers[0], at.to_string())
+        }));
+        order.sort();
+        let heard = [(); 3].map(|()| [(); 4].map(|()| next_reply(&mut subscriber))[3].clone());
+        !order.iter().map(|it| &it.1).eq(&heard)
+    })
+}
+
+/// A subscriber that kept the last message had another value than the key.
+#[test]
+fn the_messages_of_commits_on_one_key_have_the_order_of_the_commits() {
+    both_ways(|| assert!(!does_a_message_pass_an_earlier_commit()));
+}
+
+#[test]
+fn a_message_that_leaves_after_its_transaction_is_found() {
+    both_ways(|| {
+        PLANTED_BUG.get_or_init(|| "MessagesFollowCommit");
+        assert!(does_a_message_pass_an_earlier_commit());
+    });
+}
+
+/// Two nodes publish in turn, while the first one's link to the subscriber hangs. Returns whether the messages have swapped.
+fn do_answered_messages_swap() -> bool {
+    let cluster = TestCluster::start();
+    let mut subscriber = cluster.connect(0);
+    whole(&mut subscriber, &["SUBSCRIBE", "news"]);
+    with(|it| it.context.network.links.set(Shape::OneWay(1, 0), 0));
+    for (at, message) in [(1, "first"), (2, "second")] {
+        assert_eq!(cluster.ask(at, &["PUBLISH", "news", message]), ":1");
+    }
+    with(|it| it.context.network.links.set(Shape::Whole, 0));
+    let lines = std::iter::repeat_with(|| next_reply(&mut subscriber)).take(8);
+    let heard = Vec::from_iter(lines.take_while(|it| !it.is_empty()).skip(3).step_by(4));
+    !heard.is_sorted()
+}
+
+#[test]
+fn a_subscriber_whose_link_hangs_gets_no_messages_in_another_order() {
+    both_ways(|| assert!(!do_answered_messages_swap()));
+}
+
+#[test]
+fn a_message_that_is_delivered_after_a_later_one_is_found() {
+    with_separate_groups(|| {
+        PLANTED_BUG.get_or_init(|| "LateMessageDelivered");
+        assert!(do_answered_messages_swap());
     });
 }

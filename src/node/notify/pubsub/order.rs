@@ -21,9 +21,6 @@ pub(super) use outgoing::Outgoing;
 
 type Actions = VecDeque<PubsubAction>;
 
-/// In a [`Step::Release`]: the batch keeps the stamp that its only receiver has given it.
-const OWN_STAMP: u64 = 0;
-
 /// What the publisher of a batch and a receiver tell each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Note {
@@ -42,10 +39,24 @@ pub enum Step {
     Release,
     /// Its messages are in the subscribers' output buffers.
     Delivered,
+    /// It has no other receiver, so this one may deliver it at once.
+    Offer,
+    /// The receiver waits for its release instead.
+    Declined,
+    /// A release that this receiver was not awaited for. Its PUBLISH may have been answered long ago.
+    LateRelease,
 }
 
 impl Step {
-    pub const ALL: [Self; 4] = [Self::Holds, Self::Move, Self::Release, Self::Delivered];
+    pub const ALL: [Self; 7] = [
+        Self::Holds,
+        Self::Move,
+        Self::Release,
+        Self::Delivered,
+        Self::Offer,
+        Self::Declined,
+        Self::LateRelease,
+    ];
 
     fn tell(self, to: PeerWorker, batch: u64, stamp: u64) -> PubsubAction {
         let step = self;
@@ -66,8 +77,13 @@ impl PubSub {
     pub(crate) fn on_note(&mut self, from: PeerWorker, note: Note, now: Monotonic) {
         let actions = self.actions.get_mut();
         match note.step {
-            Step::Holds | Step::Delivered => self.outgoing.on_note(from, note, now, actions),
-            Step::Move | Step::Release => self.incoming.on_note(from, note, now, actions),
+            Step::Holds | Step::Delivered | Step::Declined => {
+                self.outgoing.on_note(from, note, now, actions)
+            }
+            Step::Offer => self.incoming.on_offer(from, note.batch, actions),
+            Step::Move | Step::Release | Step::LateRelease => {
+                self.incoming.on_note(from, note, now, actions)
+            }
         }
     }
 

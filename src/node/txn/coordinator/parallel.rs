@@ -105,6 +105,7 @@ impl Coordinator {
         self.participants.retain(|it| {
             it.is_locked || !it.effects.is_empty() || self.protocol != Protocol::Parallel
         });
+        self.pass_messages_to_sole_participant();
         self.keep_shares();
         let (id, all) = (self.id, &self.participants);
         let mut head = StageHead {
@@ -114,6 +115,7 @@ impl Coordinator {
             is_run: self.is_run,
             follows_push: self.follows_push,
             awaits_sync: self.protection == Protection::Syncs,
+            publishes: !self.messages.is_empty(),
             wants_replies: self.layout.is_some(),
             participants: all.iter().map(|it| it.group.0).collect(),
         };

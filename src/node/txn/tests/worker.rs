@@ -33,7 +33,7 @@ fn script_publishes_once_despite_retries() {
         .transactions
         .running
         .values()
-        .all(|it| it.notifications.messages.is_empty())
+        .all(|it| it.coordinator.messages.is_empty())
     {
         worker.flush();
     }

@@ -1,12 +1,13 @@
 //! The batches that a worker holds back from its subscribers. A batch that cannot be delivered in its place is dropped, and its
 //! subscribers are disconnected.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfort_cluster::Monotonic;
 
-use super::{Actions, Note, PubsubAction, Step, OWN_STAMP};
+use super::{Actions, Note, PubsubAction, Step};
 use crate::notify::gaps::Gap;
 use crate::peer::PeerWorker;
 use crate::reply::io::{BatchId, Published};
@@ -27,6 +28,8 @@ pub struct Incoming {
     stamps: BTreeMap<BatchId, u64>,
     highest_stamp: u64,
     last_delivered: Option<Place>,
+    /// Since then, this worker has delivered a message of its own without a batch.
+    has_own_message: Cell<bool>,
     bytes: usize,
 }
 
@@ -34,6 +37,8 @@ pub struct Incoming {
 struct Held {
     messages: Vec<Arc<Published>>,
     is_released: bool,
+    /// It was released by [`Step::LateRelease`].
+    is_late: bool,
     /// When its publisher has last sent something about it.
     heard: Monotonic,
 }
@@ -41,6 +46,22 @@ struct Held {
 impl Incoming {
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty()
+    }
+
+    pub fn note_own_message(&self) {
+        self.has_own_message.set(true);
+    }
+
+    /// Whether the last message and all held ones are from this publisher. Its next batch then cannot swap with another
+    /// publisher's, however long it has travelled.
+    fn continues(&self, publisher: PeerWorker) -> bool {
+        let held = [self.stamps.keys().next(), self.stamps.keys().next_back()];
+        let mut all = held
+            .into_iter()
+            .flatten()
+            .chain(self.last_delivered.iter().map(|it| &it.1));
+        !self.has_own_message.get() && all.all(|it| it.publisher == publisher)
+            || planted!(LateMessageDelivered)
     }
 
     pub fn hold(
@@ -67,6 +88,21 @@ impl Incoming {
         }
     }
 
+    pub fn on_offer(&mut self, publisher: PeerWorker, id: u64, out: &mut Actions) {
+        let (batch, continues) = (BatchId { publisher, id }, self.continues(publisher));
+        match self.queue.first_entry() {
+            Some(mut first) if first.key().1 == batch && continues => {
+                first.get_mut().is_released = true;
+                self.deliver(out);
+            }
+            _ if self.stamps.contains_key(&batch) => {
+                out.push_back(Step::Declined.tell(publisher, id, 0))
+            }
+            // Its messages were dropped.
+            _ => out.push_back(Step::Delivered.tell(publisher, id, 0)),
+        }
+    }
+
     pub fn on_note(
         &mut self,
         publisher: PeerWorker,
@@ -74,20 +110,18 @@ impl Incoming {
         now: Monotonic,
         out: &mut Actions,
     ) {
-        let (id, is_released) = (note.batch, note.step == Step::Release);
+        let (id, is_released) = (note.batch, note.step != Step::Move);
         let batch = BatchId { publisher, id };
         self.highest_stamp = self.highest_stamp.max(note.stamp);
         if !is_released {
             out.push_back(Step::Holds.tell(publisher, id, note.stamp));
         }
         let Some(stamp) = self.stamps.get_mut(&batch) else {
-            // Its messages were dropped.
+            // Its messages were dropped, or delivered on an offer.
             return out.extend(is_released.then(|| Step::Delivered.tell(publisher, id, 0)));
         };
         let mut held = self.queue.remove(&(*stamp, batch)).unwrap_or_default();
-        if note.stamp != OWN_STAMP {
-            *stamp = note.stamp;
-        }
+        (*stamp, held.is_late) = (note.stamp, note.step == Step::LateRelease);
         (held.is_released, held.heard) = (is_released, now);
         self.queue.insert((*stamp, batch), held);
         self.deliver(out);
@@ -121,15 +155,15 @@ impl Incoming {
     }
 
     fn deliver(&mut self, out: &mut Actions) {
-        while let Some((&place, _)) = self.queue.first_key_value().filter(|it| it.1.is_released) {
+        while let Some((&place, held)) = self.queue.first_key_value().filter(|it| it.1.is_released)
+        {
+            let may_be_overtaken = held.is_late && !self.continues(place.1.publisher);
             let messages = self.remove(place);
-            let previous = self.stamps.range(..place.1).next_back();
-            let overtakes = previous.is_some_and(|(it, _)| it.publisher == place.1.publisher);
-            // Its publisher has not waited for this worker.
-            if overtakes || Some(place) < self.last_delivered {
+            if may_be_overtaken || Some(place) < self.last_delivered {
                 out.push_back(missed(&messages));
             } else {
                 self.last_delivered = Some(place);
+                self.has_own_message.set(false);
                 out.extend(messages.into_iter().map(PubsubAction::Deliver));
             }
             out.push_back(Step::Delivered.tell(place.1.publisher, place.1.id, 0));

@@ -6,7 +6,7 @@ use ringfort_cluster::{Monotonic, NodeId};
 use ringfort_store::Timestamp;
 
 use super::super::{Confirmation, BARRIER_TIMEOUT_US};
-use super::{Actions, Note, PubsubAction, Step, OWN_STAMP};
+use super::{Actions, Note, PubsubAction, Step};
 use crate::peer::PeerWorker;
 
 const STAMPS_PER_MILLISECOND: u64 = 1 << 16;
@@ -30,7 +30,7 @@ struct Batch {
     stamp: u64,
     receivers: Vec<Receiver>,
     is_closed: bool,
-    /// It was released at once, because it and all before it go to one worker.
+    /// It and all before it go to one worker, which has not declined the [offer](Step::Offer).
     is_direct: bool,
     /// The start of its present step.
     since: Monotonic,
@@ -50,11 +50,11 @@ impl Batch {
         self.receivers.iter().filter(|it| it.is_awaited)
     }
 
-    /// The receivers that have yet to confirm its stamp, or before it has one, its arrival.
+    /// The receivers that have yet to confirm its stamp, or before it has one, its arrival or the offer.
     fn unconfirmed(&self) -> impl Iterator<Item = PeerWorker> + '_ {
-        let stamp = Some(if self.is_direct { 0 } else { self.stamp });
-        let behind = self.awaited().filter(move |it| it.holds < stamp);
-        behind.map(|it| it.worker)
+        let is_behind =
+            |it: &&Receiver| !it.has_delivered && (self.is_direct || it.holds < Some(self.stamp));
+        self.awaited().filter(is_behind).map(|it| it.worker)
     }
 
     fn sole_receiver(&self) -> Option<PeerWorker> {
@@ -127,7 +127,7 @@ impl Outgoing {
             let (sole, previous) = (batch.sole_receiver(), newest.next());
             let direct = sole
                 .filter(|_| previous.is_none_or(|it| it.is_direct && it.sole_receiver() == sole));
-            out.extend(direct.map(|to| Step::Release.tell(to, batch.id, OWN_STAMP)));
+            out.extend(direct.map(|to| Step::Offer.tell(to, batch.id, 0)));
             (batch.is_direct, batch.since) = (direct.is_some(), now);
         }
         self.advance(now, out);
@@ -138,6 +138,7 @@ impl Outgoing {
         let Ok(at) = self.batches.binary_search_by_key(&note.batch, |it| it.id) else {
             return;
         };
+        self.batches[at].is_direct &= note.step != Step::Declined;
         let mut receivers = self.batches[at].receivers.iter_mut();
         if let Some(receiver) = receivers.find(|it| it.worker == from) {
             receiver.holds = receiver.holds.max(Some(note.stamp));
@@ -194,8 +195,13 @@ impl Outgoing {
                 break;
             };
             batch.since = now;
-            let waiting = batch.receivers.iter().filter(|_| !batch.is_direct);
-            out.extend(waiting.map(|it| Step::Release.tell(it.worker, batch.id, batch.stamp)));
+            for it in batch.receivers.iter().filter(|it| !it.has_delivered) {
+                let step = match it.holds == Some(batch.stamp) {
+                    true => Step::Release,
+                    false => Step::LateRelease,
+                };
+                out.push_back(step.tell(it.worker, batch.id, batch.stamp));
+            }
             self.released += 1;
         }
         // A receiver that is slow to deliver is not late: it may be waiting for another publisher.

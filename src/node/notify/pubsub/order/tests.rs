@@ -22,6 +22,8 @@ struct Cluster {
     heard: [Vec<String>; 4],
     answered: Vec<String>,
     now: Monotonic,
+    /// What the next publisher's wall clock is ahead.
+    skew_us: u64,
 }
 
 fn peer(at: usize) -> PeerWorker {
@@ -40,7 +42,9 @@ impl Cluster {
 
     fn publish(&mut self, from: usize, to: &[usize], text: &str) {
         let (worker, publisher) = (&mut self.workers[from], peer(from));
-        let id = worker.outgoing.open(Timestamp(self.now.0 / 1000));
+        let id = worker
+            .outgoing
+            .open(Timestamp((self.now.0 + self.skew_us) / 1000));
         let mut message = Published::new(Topic::Channel, b"news", text.as_bytes());
         message.batch = Some(BatchId { publisher, id });
         let message = Arc::new(message);
@@ -165,19 +169,43 @@ fn a_receiver_that_hangs_is_awaited_once_and_drops_what_comes_out_of_order() {
 }
 
 #[test]
-fn a_receiver_that_hangs_lets_no_batch_pass_an_earlier_one_of_its_publisher() {
+fn a_receiver_that_hangs_gets_all_messages_of_a_single_publisher() {
     let mut cluster = Cluster::new();
     cluster.publish(0, &[3], "first");
     cluster.wait(1_000_000, &[0]);
     cluster.publish(0, &[3], "second");
     assert_eq!(cluster.answered, ["first", "second"]);
-    // The first batch gets a higher stamp than this one, and waits for it.
-    cluster.wait(1_000, &[]);
-    cluster.publish(1, &[2, 3], "other");
-    cluster.settle(|from, to| (from, to) == (1, 3));
-    cluster.settle(|from, to| (from, to) == (0, 3));
     cluster.settle(|_, _| true);
-    assert_eq!(cluster.heard[3], ["missed", "other", "first"]);
+    assert_eq!(cluster.heard[3], cluster.answered);
+}
+
+#[test]
+fn no_message_follows_one_that_was_published_after_the_reply_to_it() {
+    for seed in 0..500 {
+        let (mut cluster, mut rng) = (Cluster::new(), Rng::new(seed));
+        // For each message, those that had been answered before it was published.
+        let mut earlier = BTreeMap::new();
+        for number in 0..12 {
+            let (from, hung) = (rng.below(3), rng.below(4));
+            let to = &[2, 3][rng.below(2)..];
+            earlier.insert(number.to_string(), cluster.answered.clone());
+            // Each publisher's clock is wrong in its own way.
+            cluster.skew_us = from as u64 * (seed % 3) * 2_000_000;
+            cluster.publish(from, to, &number.to_string());
+            for _ in 0..rng.below(20) {
+                let is_up = |from, to| to != 3 || hung != 3 && from != hung;
+                cluster.step(is_up, |count| rng.below(count));
+            }
+            cluster.wait(rng.below(2) as u64 * 1_000_000, &[0, 1, 2]);
+        }
+        while cluster.step(|_, _| true, |count| rng.below(count)) {}
+        for heard in &cluster.heard {
+            for (at, text) in heard.iter().enumerate().filter(|it| it.1 != "missed") {
+                let is_passed = |it| earlier[text].contains(it);
+                assert!(!heard[at..].iter().any(is_passed), "seed {seed}: {heard:?}");
+            }
+        }
+    }
 }
 
 #[test]
