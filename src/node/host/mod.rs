@@ -69,6 +69,7 @@ impl NodeHost {
         Self {
             notifier: Notifier {
                 catch_ups: Default::default(),
+                waiting_messages: Default::default(),
                 interests: shared.interests.clone(),
                 trackers: shared.trackers.clone(),
                 event_setting: shared.events.clone(),

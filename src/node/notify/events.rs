@@ -103,6 +103,7 @@ pub(crate) fn publish_events(
     events: impl IntoIterator<Item = KeyedEvent>,
 ) {
     let (notifier, links) = worker.notifier();
+    notifier.catch_ups.note_messages();
     let (wanted, pubsub) = (links.cx.live.notify_keyspace_events, &notifier.pubsub);
     let publish = |channel: &[u8], message: &[u8]| {
         pubsub.publish(ClientReach::Cluster, Topic::Channel, channel, message);

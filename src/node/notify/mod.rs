@@ -4,6 +4,7 @@
 //! those actions, and passes them the notifications from other nodes.
 
 mod batches;
+pub(crate) mod behind_commits;
 pub mod catch_up;
 pub(crate) mod event_setting;
 pub(crate) mod events;
@@ -17,6 +18,7 @@ pub mod tracking;
 pub(crate) mod wire;
 
 use std::collections::btree_map::Entry;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
 use ringfort_cluster::NodeId;
@@ -34,6 +36,7 @@ use crate::reply::pieces::FanOut;
 use crate::request::caller::Caller;
 use crate::request::target::{ConnKey, ReplyTo};
 pub(crate) use batches::{end_batch, take_message};
+use catch_up::Asker;
 use gaps::{Gap, Gaps, Receiver};
 pub(crate) use held::follow_lease;
 use pubsub::{Ack, PubSub, PubsubAction};
@@ -51,6 +54,7 @@ pub struct Notifier {
     pub caches: Caches,
     pub gaps: Gaps,
     pub(crate) catch_ups: catch_up::CatchUps,
+    pub(crate) waiting_messages: behind_commits::WaitingMessages,
     /// Set while the node lacks its metadata lease.
     pub(crate) held: Option<held::HeldMessages>,
     // Shared with the other workers.
@@ -427,6 +431,9 @@ pub(crate) fn resync(worker: &mut impl NotifyHost, node: NodeId) {
             },
         );
     }
+    if notifier.interests.commits_publish.load(Relaxed) && cx.has(Capability::CATCH_UPS) {
+        peers.push_notification(node, &NotifyRecord::CommitsPublish);
+    }
     let setting = notifier.event_setting.record(&cx.shared.settings);
     let parts =
         (notifier.interests).at_replica_port(pubsub::interests::SubscribedWorker::here(cx.number));
@@ -564,7 +571,13 @@ pub(crate) fn receive(worker: &mut impl NotifyHost, from: PeerWorker, mut bytes:
                 worker.task_everywhere(|there| disconnect_subscribers(there, &Gap::All));
             }
             Some(NotifyRecord::Barrier(id)) => acknowledge(worker, node, id),
-            Some(NotifyRecord::CatchUp(id)) => catch_up::on_request(worker, node, id),
+            Some(NotifyRecord::CatchUp(id)) => {
+                catch_up::on_request(worker, Asker::Subscriber, node, id)
+            }
+            Some(NotifyRecord::PublisherCatchUp(id)) => {
+                catch_up::on_request(worker, Asker::Publisher, node, id)
+            }
+            Some(NotifyRecord::CommitsPublish) => interests.commits_publish.store(true, Relaxed),
             Some(NotifyRecord::BarrierAck(id)) => {
                 let quiet_us = 0;
                 pubsub.on_barrier_ack(Ack { id, node, quiet_us }, links.cx.monotonic());

@@ -31,7 +31,7 @@ use ringfort_cluster::{Monotonic, NodeId};
 use ringfort_commands::cluster::RedisClusterView;
 use ringfort_commands::transactions::Reservation;
 use ringfort_commands::{ClientReach, Session, Topic};
-use ringfort_protocol::{Proto, Reply};
+use ringfort_protocol::{Args, Proto, Reply};
 
 use super::gaps::Gap;
 use super::wire::NotifyRecord;
@@ -49,6 +49,14 @@ use subscribers::{Reserved, Subscribers};
 pub(super) const BARRIER_TIMEOUT_US: u64 = 900_000;
 /// What a message counts towards a worker's inbox limit in addition to its text.
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
+
+/// The topic of a PUBLISH or SPUBLISH, and the subscribers that its reply counts.
+pub(crate) fn audience(args: &Args, session: &Session) -> (Topic, ClientReach) {
+    match args.at(0).eq_ignore_ascii_case(b"PUBLISH") {
+        true => (Topic::Channel, session.reach()),
+        false => (Topic::ShardChannel, ClientReach::Cluster),
+    }
+}
 
 impl Published {
     fn new(topic: Topic, channel: &[u8], message: &[u8]) -> Self {

@@ -4,7 +4,7 @@
 use ringfort_commands::scripting::{take_published, Said};
 use ringfort_commands::ClientReach;
 
-use super::{run_actions, NotifyHost};
+use super::{behind_commits, run_actions, NotifyHost};
 use crate::request::target::ReplyTo;
 
 pub(crate) fn answer_script<H: NotifyHost>(
@@ -68,6 +68,7 @@ fn send<H: NotifyHost>(
         answer(host);
     }
     for it in messages {
+        behind_commits::announce(host);
         let pubsub = &host.notifier().0.pubsub;
         pubsub.publish(ClientReach::Cluster, it.topic, &it.channel, &it.message);
         run_actions(host);

@@ -39,6 +39,8 @@ const NOTE: u8 = 19;
 const BARRIER: u8 = 4;
 const BARRIER_ACK: u8 = 5;
 const CATCH_UP: u8 = 17;
+const PUBLISHER_CATCH_UP: u8 = 20;
+const COMMITS_PUBLISH: u8 = 21;
 const TRACKS: u8 = 6;
 const CHANGED: u8 = 7;
 const ALL_CHANGED: u8 = GapMarker::AllChanged as u8;
@@ -67,6 +69,10 @@ pub enum NotifyRecord<'a> {
     Barrier(u64),
     BarrierAck(u64),
     CatchUp(u64),
+    /// The same for a publisher, which waits only for the commits that are applied.
+    PublisherCatchUp(u64),
+    /// A script or a transaction has published, so later calls of PUBLISH have to catch up.
+    CommitsPublish,
     TimedAck {
         id: u64,
         quiet_us: u64,
@@ -157,6 +163,8 @@ impl Notification for NotifyRecord<'_> {
             Self::Barrier(id) => put_number(BARRIER, id),
             Self::BarrierAck(id) => put_number(BARRIER_ACK, id),
             Self::CatchUp(id) => put_number(CATCH_UP, id),
+            Self::PublisherCatchUp(id) => put_number(PUBLISHER_CATCH_UP, id),
+            Self::CommitsPublish => out.push(COMMITS_PUBLISH),
             Self::TimedAck { id, quiet_us } => {
                 put_number(TIMED_ACK, id);
                 out.extend(quiet_us.to_le_bytes());
@@ -233,6 +241,10 @@ pub fn take<'a>(bytes: &mut &'a [u8]) -> Option<NotifyRecord<'a>> {
             left_ms: u64::from_le_bytes(take_array(bytes)?),
             writes_only: take_array(bytes)? != [0],
         },
+        PUBLISHER_CATCH_UP => {
+            NotifyRecord::PublisherCatchUp(u64::from_le_bytes(take_array(bytes)?))
+        }
+        COMMITS_PUBLISH => NotifyRecord::CommitsPublish,
         TRACKS => NotifyRecord::Tracks(take_array(bytes)? != [0]),
         CHANGED => NotifyRecord::Changed {
             by: u64::from_le_bytes(take_array(bytes)?),
@@ -263,7 +275,7 @@ fn take_topic(bytes: &mut &[u8]) -> Option<Topic> {
 mod tests {
     use super::*;
 
-    const ITEMS: [NotifyRecord; 15] = [
+    const ITEMS: [NotifyRecord; 17] = [
         NotifyRecord::Post {
             batch: 1 << 50,
             workers: &[0, 0, 3, 0],
@@ -278,6 +290,8 @@ mod tests {
             },
         ),
         NotifyRecord::CatchUp(4),
+        NotifyRecord::PublisherCatchUp(5),
+        NotifyRecord::CommitsPublish,
         NotifyRecord::Read {
             client: 5,
             since: 3,

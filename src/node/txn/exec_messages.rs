@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfort_commands::transactions::messages::{publish_args, SubscriptionChange};
 use ringfort_commands::transactions::pauses::OwnMessages;
 use ringfort_commands::transactions::{Queue, Reservation, Steps};
-use ringfort_commands::{ClientReach, Registered, Session, Topic};
+use ringfort_commands::{Registered, Session, Topic};
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_protocol::{Args, OwnedArgs};
 
@@ -18,6 +18,7 @@ use super::multi::{is_script, ExecHost};
 use crate::capability::Capability;
 use crate::clients::OpenConn;
 use crate::context::Context;
+use crate::notify::pubsub::audience;
 use crate::notify::script_messages::answer_script;
 use crate::notify::{self, events, NotifyHost};
 use crate::request::caller::Caller;
@@ -50,10 +51,7 @@ pub(super) fn is_in_commit(cx: &Context, session: &Session, queue: &Queue) -> bo
 
 /// The RF.PUBLISH for such a command.
 pub(super) fn in_commit(host: &mut impl NotifyHost, session: &Session, args: &Args) -> OwnedArgs {
-    let (topic, reach) = match args.at(0).eq_ignore_ascii_case(b"PUBLISH") {
-        true => (Topic::Channel, session.reach()),
-        false => (Topic::ShardChannel, ClientReach::Cluster),
-    };
+    let (topic, reach) = audience(args, session);
     let receivers = host.notifier().0.pubsub.receivers(reach, topic, args.at(1));
     publish_args(topic, args.at(1), args.at(2), receivers)
 }

@@ -163,6 +163,9 @@ impl Worker {
         }
         self.cx.turn.has_pending_invalidations =
             !self.host.notifier.caches.is_empty() && notify::send_invalidations(self);
+        if self.host.notifier.waiting_messages.is_due() {
+            notify::behind_commits::begin_catch_up(self);
+        }
         if !self.host.notifier.catch_ups.is_empty() {
             notify::catch_up::answer(self);
         }

@@ -150,11 +150,16 @@ fn is_a_script_overtaken() -> bool {
         "*3 subscribe news :1"
     );
     let mut clients = [0, 1, 2].map(|at| cluster.connect(at));
-    (0..300).any(|round| {
+    (0..600).any(|round| {
         let client = &mut clients[round % 3];
         send(client, &format!("{}; PING end", scripts[round % 5]));
         while next_reply(client) != "end" {}
-        ask(&mut clients[0], &["PUBLISH", "news", "second"]);
+        // Unlike PUBLISH, a script does not catch up first.
+        let second: [&[&str]; 2] = [
+            &["PUBLISH", "news", "second"],
+            &["EVAL", "redis.call('PUBLISH','news','second')", "0"],
+        ];
+        ask(&mut clients[0], second[round / 300]);
         let lines = [(); 8].map(|()| next_reply(&mut subscriber));
         [&lines[3], &lines[7]] != ["first", "second"]
     })
@@ -215,6 +220,52 @@ fn a_ping_that_passes_the_messages_of_a_commit_is_found() {
     with_separate_groups(|| {
         PLANTED_BUG.get_or_init(|| "PingPassesMessages");
         assert!(is_a_message_left_behind());
+    });
+}
+
+/// A reader publishes when it has seen a commit. Returns whether that message has ever passed the one of the commit.
+fn does_an_answer_pass_its_commit() -> bool {
+    let cluster = TestCluster::start();
+    let say = "redis.call([[PUBLISH]],[[news]],[[first]])redis.call([[RPUSH]],KEYS[#KEYS],1)";
+    cluster.ask(0, &["EVAL", say, "1", "a"]);
+    // One packet can then take longer than three others.
+    with(|it| it.context.network.settings.delay_us = (1, 20 * MILLISECOND));
+    let mut clients = [0, 1, 2].map(|at| cluster.connect(at));
+    (0..540).any(|round| {
+        if round == 405 {
+            let events = ["CONFIG", "SET", "notify-keyspace-events", "E$"];
+            assert_eq!(cluster.ask(0, &events), "+OK");
+        }
+        let flag = format!("flag:{round}");
+        let commands = match round / 135 {
+            0 => format!("MULTI; PUBLISH news first; RPUSH {flag} 1; EXEC"),
+            1 => format!("EVAL {say} 1 {flag}"),
+            2 => format!("EVAL {say} 2 a {flag}"),
+            _ => format!("SET {flag} 1"),
+        };
+        let [mut subscriber, mut reader] = [3, 9].map(|it| cluster.connect(round / it % 3));
+        for channel in ["news", "__keyevent@0__:set"] {
+            whole(&mut subscriber, &["SUBSCRIBE", channel]);
+        }
+        send(&mut clients[round % 3], &format!("{commands}; PING end"));
+        while ask(&mut reader, &["EXISTS", &flag]) != ":1" {}
+        ask(&mut reader, &["PUBLISH", "news", "second"]);
+        while next_reply(&mut clients[round % 3]) != "end" {}
+        [(); 8].map(|()| next_reply(&mut subscriber))[7] != "second"
+    })
+}
+
+/// An end marker that a client published after its writes came before their keyspace events.
+#[test]
+fn a_message_follows_those_of_the_commits_that_its_client_has_seen() {
+    both_ways(|| assert!(!does_an_answer_pass_its_commit()));
+}
+
+#[test]
+fn a_message_that_passes_those_of_a_commit_is_found() {
+    with_separate_groups(|| {
+        PLANTED_BUG.get_or_init(|| "PublishPassesCommits");
+        assert!(does_an_answer_pass_its_commit());
     });
 }
 

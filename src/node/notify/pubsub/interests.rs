@@ -169,6 +169,8 @@ pub struct Interests {
     table: RwLock<Table>,
     is_monitored: MonitorFlag,
     pub(crate) activity: PublishActivity,
+    /// A script or a transaction has published, on any node.
+    pub(crate) commits_publish: AtomicBool,
 }
 
 /// Read for each batch of commands. It has its own cache line because every PUBLISH writes to the
