@@ -18,7 +18,7 @@ pub(crate) struct ExecParts {
     /// Ordered by group.
     pub parts: Vec<(GroupId, OwnedArgs)>,
     pub layout: ExecLayout,
-    /// No part has them.
+    /// The messages of its RF.PUBLISH commands, which are sent to no group.
     pub messages: Vec<Said>,
 }
 

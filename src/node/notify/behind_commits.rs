@@ -92,7 +92,7 @@ pub(crate) fn takes(worker: &mut impl NotifyHost, session: &Session, call: &Clie
     true
 }
 
-/// To be called at the end of a turn, if that [is due](WaitingMessages::is_due).
+/// To be called at the end of a turn, if messages are queued and no catch-up is in progress.
 #[cold]
 pub(crate) fn begin_catch_up(worker: &mut impl NotifyHost) {
     let waiting = &mut worker.notifier().0.waiting_messages;

@@ -1,4 +1,4 @@
-//! Keeps the messages of transactions on the same key in the order of their commits (docs/design/order.md, "Messages").
+//! Keeps the messages of transactions on the same key in the order of their commits (docs/design/order.md, "Messages of commits").
 
 use ringfort_commands::internal::effects::Effect;
 use ringfort_commands::scripting::Said;
