@@ -61,6 +61,7 @@ pub fn kind_and_name(event: KeyspaceEvent) -> (u32, &'static str) {
         KeyspaceEvent::FieldsExpired => (HASH, "hexpired"),
         KeyspaceEvent::Emptied | KeyspaceEvent::EmptiedByExpiry => (GENERIC, "del"),
         KeyspaceEvent::Missed => (MISSED, "keymiss"),
+        KeyspaceEvent::Message => (0, ""),
         KeyspaceEvent::Named { kind, name } => (kind, name),
     }
 }

@@ -11,6 +11,7 @@ pub mod sessions;
 pub mod sizes;
 pub mod slot_flush;
 pub mod staged;
+pub mod trial;
 pub mod two_phase;
 pub mod uploads;
 

@@ -333,6 +333,8 @@ pub struct StageHead {
     pub awaits_sync: bool,
     /// The coordinator has messages, so the reply waits for those of the group's earlier commits.
     pub publishes: bool,
+    /// The coordinator also publishes the keyspace events of the commands, which it gets with their replies.
+    pub wants_events: bool,
     pub participants: SmallVec<[u32; 8]>,
 }
 
@@ -347,7 +349,8 @@ impl StageHead {
                 | u8::from(self.is_run) << 2
                 | u8::from(self.follows_push) << 3
                 | u8::from(self.awaits_sync) << 4
-                | u8::from(self.publishes) << 5,
+                | u8::from(self.publishes) << 5
+                | u8::from(self.wants_events) << 6,
         );
         head.extend(group_ids::words(&self.participants).flatten());
         head
@@ -366,6 +369,7 @@ impl StageHead {
             follows_push: flags & 8 != 0,
             awaits_sync: flags & 16 != 0,
             publishes: flags & 32 != 0,
+            wants_events: flags & 64 != 0,
             participants: group_ids::read(shards).collect(),
         })
     }

@@ -361,6 +361,23 @@ impl Databases {
         key_events
     }
 
+    /// Discards the events that were recorded but not taken. They have been published elsewhere.
+    pub fn discard_events(&mut self) {
+        if self.event_filter.events {
+            self.keyspaces.iter_mut().for_each(Keyspace::discard_events);
+        }
+    }
+
+    /// Records that a message is published after the events so far.
+    pub fn note_message(&mut self, database: u16) {
+        if self.event_filter.events {
+            // Not `keyspace_mut`: only one replica does this, so it must not mark a database as used.
+            let at = self.position(database);
+            self.touched.note(database, &self.keyspaces[at]);
+            self.keyspaces[at].note_event(b"", crate::KeyspaceEvent::Message);
+        }
+    }
+
     /// Takes the keys whose reads have missed since the last call, with their databases.
     pub fn take_missed(&mut self) -> Vec<(u16, Box<[u8]>)> {
         let mut missed = Vec::new();

@@ -53,6 +53,15 @@ impl Simulation {
         request: &str,
         body: &str,
     ) -> Option<(u16, String)> {
+        let socket = self.send_http(machine, port, request, body);
+        let response = std::iter::from_fn(|| self.wait_for_bytes(socket)).flatten();
+        let response = String::from_utf8(response.collect()).ok()?;
+        let (head, body) = response.split_once("\r\n\r\n")?;
+        Some((head.split(' ').nth(1)?.parse().ok()?, body.into()))
+    }
+
+    /// Does not wait for the response.
+    pub fn send_http(&mut self, machine: usize, port: u16, request: &str, body: &str) -> SocketId {
         let socket = self.context.connect(machine, port, None);
         let (host, length) = (crate::cluster::host_of(machine), body.len());
         let request = format!(
@@ -60,9 +69,6 @@ impl Simulation {
              Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}"
         );
         self.context.write(socket, request.into_bytes());
-        let response = std::iter::from_fn(|| self.wait_for_bytes(socket)).flatten();
-        let response = String::from_utf8(response.collect()).ok()?;
-        let (head, body) = response.split_once("\r\n\r\n")?;
-        Some((head.split(' ').nth(1)?.parse().ok()?, body.into()))
+        socket
     }
 }

@@ -13,6 +13,7 @@ mod cluster_clients;
 mod compression;
 mod contention;
 mod delayed_flush;
+mod event_order;
 mod every_command;
 mod forgotten_groups;
 mod gone_clients;

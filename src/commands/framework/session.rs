@@ -120,6 +120,12 @@ pub enum Topic {
 }
 
 impl Topic {
+    /// What a command publishes to, if `name` is PUBLISH or SPUBLISH.
+    pub fn published_by(name: &[u8]) -> Option<Self> {
+        let is = |known: &[u8]| name.eq_ignore_ascii_case(known);
+        (is(b"PUBLISH").then_some(Self::Channel)).or(is(b"SPUBLISH").then_some(Self::ShardChannel))
+    }
+
     pub const ALL: [Topic; 4] = [
         Topic::Channel,
         Topic::Pattern,

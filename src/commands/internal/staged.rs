@@ -5,25 +5,20 @@
 //! A transaction that runs forwarded writes must record their replies when it commits. One group therefore stages it
 //! *tentatively*, and votes only with RF.SEAL, which carries the replies.
 
-use std::collections::HashSet;
-
 use crate::steps::{
     id_of, Query, StageHead, StepKind, ABORTED, CHANGED, COMMITTED, FORGOTTEN, SETTLED, STAGED,
     WATCHED,
 };
 use crate::transactions::items::for_each_key_from;
-use ringfort_cluster::{slot_of, Old, SLOTS};
+use ringfort_cluster::Old;
 use ringfort_protocol::{Args, Proto, Reply};
-use ringfort_store::{
-    canonical_int, Databases, Deadline, RedoNumber, Timestamp, TransactionId, TxnRecord,
-};
+use ringfort_store::{canonical_int, Databases, RedoNumber, Timestamp, TransactionId, TxnRecord};
 use smallvec::SmallVec;
 
 use super::sessions::{Receipts, SESSIONS_SINCE};
 use super::two_phase::{put_words, words_bytes, PreparedStep, STEP, WORD_LENGTH_BYTES};
 use super::{parts, slot_flush};
 use crate::framework::spec::{Arity, Command, KeyFlags, Run};
-use crate::held_reads::run_or_hold;
 use crate::internal::effects::{slot_flushes, DatabaseWrite};
 use crate::transactions::guards::{is_stamp, VERSIONS_SINCE};
 use crate::transactions::items::{is_message, Item, Items};
@@ -67,12 +62,13 @@ pub const RUNS_SINCE: u16 = 12;
 /// The index of the first item of an RF.STAGE.
 const ITEMS_AT: usize = 3;
 /// In a record, a *stamp* precedes the items: the time (u64), a byte that is 1 while the vote can be withdrawn, and the seed (u64).
-/// Before [`RUNS_SINCE`] it lacks that byte.
-const RECORD_ITEMS_AT: usize = ITEMS_AT + 1;
+/// Before [`RUNS_SINCE`] it lacks that byte. With [`StageHead::wants_events`], a second byte follows the first.
+pub(super) const RECORD_ITEMS_AT: usize = ITEMS_AT + 1;
 const REVOCABLE_AT: usize = size_of::<u64>();
+const PLAIN_STAMP_BYTES: usize = 2 * size_of::<u64>() + 1;
 
 /// The commands whose keys are fetched into the cache together.
-const PREFETCHED: usize = 16;
+pub(super) const PREFETCHED: usize = 16;
 
 /// See [`StageHead::ran_at`].
 const RUN_AGE_MS_MAX: u64 = 1_000;
@@ -132,18 +128,18 @@ fn stage(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRe
             item.command()
                 .filter(|it| it.1.is_write)
                 .is_some_and(|(_, command, args)| match call.semantics >= RUNS_SINCE {
-                    true => !overwrites(command, &args),
+                    // An overwritten key's expiry or eviction would be published twice, or after the write.
+                    true => !overwrites(command, &args) || head.wants_events,
                     false => command.known_as() != "mset",
                 })
         };
         let pins = keys_of_writes(items().filter(needs_pins), databases.count(), |_| true);
-        let revocable = &[1][..usize::from(call.semantics >= RUNS_SINCE)];
-        let stamp = [
-            &call.now.0.to_le_bytes(),
-            revocable,
-            &call.seed.to_le_bytes(),
-        ]
-        .concat();
+        let flags: &[u8] = match head.wants_events {
+            _ if call.semantics < RUNS_SINCE => &[],
+            true => &[1, 1],
+            false => &[1],
+        };
+        let stamp = [&call.now.0.to_le_bytes(), flags, &call.seed.to_le_bytes()].concat();
         let words = std::iter::once(&stamp[..]).chain(call.args.from(ITEMS_AT));
         databases.put_staged(id, &head.participants, &pins, |out| {
             out.reserve(words_bytes(words.clone()));
@@ -168,7 +164,7 @@ fn is_recent(ran_at: Timestamp, now: Timestamp) -> bool {
 
 /// Whether a command replaces its keys and answers `OK`, whatever they hold.
 #[inline]
-fn overwrites(command: &Registered, args: &Args) -> bool {
+pub(super) fn overwrites(command: &Registered, args: &Args) -> bool {
     let is_ttl =
         |at| canonical_int(args.at(at)).is_some_and(|it| (1..=i64::from(u32::MAX)).contains(&it));
     let is_unit = |at| {
@@ -237,7 +233,7 @@ pub(super) fn apply(databases: &mut Databases, stamp: &Call, items: Items) {
 }
 
 /// Prefetches the first keys of the next [`PREFETCHED`] commands, if they are in one database.
-fn prefetch<'a>(
+pub(super) fn prefetch<'a>(
     databases: &Databases,
     commands: impl Iterator<Item = (u16, &'static Registered, Args<'a>)>,
 ) {
@@ -251,14 +247,14 @@ fn prefetch<'a>(
 }
 
 /// A CAS token in a reply must be the version that its command later stores, and no other command's.
-fn use_version_of(databases: &mut Databases, call: &Call) {
+pub(super) fn use_version_of(databases: &mut Databases, call: &Call) {
     if call.semantics >= RUNS_SINCE {
         databases.use_version((call.seed as u32).max(1));
     }
 }
 
 /// A call with the time and the seed of a record, whose arguments are `step`.
-fn call_of<'a>(step: Args<'a>, call: &Call) -> Call<'a> {
+pub(super) fn call_of<'a>(step: Args<'a>, call: &Call) -> Call<'a> {
     let stamp = step.get(ITEMS_AT).unwrap_or_default();
     let number = |bytes: Option<&[u8; 8]>| bytes.map_or(0, |it| u64::from_le_bytes(*it));
     Call {
@@ -280,6 +276,14 @@ pub(super) fn commit(databases: &mut Databases, call: &Call, step: &[u8]) {
     let step = PreparedStep::new(step);
     let items = Items::starting_at(step.args(), RECORD_ITEMS_AT);
     apply(databases, &call_of(step.args(), call), items);
+    if wants_events(&step.args()) {
+        databases.discard_events();
+    }
+}
+
+/// [`StageHead::wants_events`] of the record whose arguments are `step`.
+pub(super) fn wants_events(step: &Args) -> bool {
+    step.get(ITEMS_AT).unwrap_or_default().len() > PLAIN_STAMP_BYTES
 }
 
 fn resolve(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
@@ -319,7 +323,7 @@ fn is_revocable(record: &TxnRecord) -> bool {
     };
     let step = PreparedStep::new(step);
     let stamp = step.args().get(ITEMS_AT).unwrap_or_default();
-    matches!(stamp.get(REVOCABLE_AT..), Some([1, seed @ ..]) if seed.len() == size_of::<u64>())
+    stamp.len() >= PLAIN_STAMP_BYTES && stamp[REVOCABLE_AT] == 1
 }
 
 /// Deletes the keys that the commands of a stage or prepare record would change.
@@ -396,128 +400,15 @@ fn seal(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandRes
     Ok(())
 }
 
-/// Writes the replies that the commands of a staged transaction will have, as an array. Their keys
-/// are locked, so running them now on copies gives the same result.
-pub fn write_replies(databases: &mut Databases, call: &Call, reply: &mut Reply) {
-    let record = id_of(&call.args).and_then(|id| databases.txn_record(id));
-    let Some(TxnRecord::Staged { step, .. }) = record else {
-        return reply.raw(ABORTED);
-    };
-    let step = PreparedStep::new(&step);
-    let items = Items::starting_at(step.args(), RECORD_ITEMS_AT);
-    let call = call_of(step.args(), call);
-    let commands = Vec::from_iter(items.clone().filter_map(Item::command));
-    let (mut trial, mut at) = (Trial::new(databases, &commands), 0);
-    // No size limit applies here, so no command fails with `TooLong`.
-    let _ = packed::run_all(&call, items, reply, |command, call, reply| {
-        if at % PREFETCHED == 0 {
-            prefetch(databases, commands[at..].iter().copied());
-        }
-        at += 1;
-        trial.run(databases, command, call, reply)
-    });
-    databases.count_lookups_of(&mut trial.copies);
-}
-
-/// Runs commands without changing their group. A key is copied when a write first needs its value.
-struct Trial {
-    copies: Databases,
-    /// The keys that commands other than [overwrites] name.
-    examined: KeyFilter,
-    /// The keys whose state is in `copies`, by database.
-    copied: HashSet<(u16, Box<[u8]>)>,
-    maybe_copied: KeyFilter,
-}
-
-/// A set that may report keys which it does not have.
-struct KeyFilter([u64; SLOTS as usize / 64]);
-
-impl Default for KeyFilter {
-    fn default() -> Self {
-        Self([0; SLOTS as usize / 64])
-    }
-}
-
-impl KeyFilter {
-    fn add(&mut self, key: &[u8]) {
-        let slot = usize::from(slot_of(key).0);
-        self.0[slot / 64] |= 1 << (slot % 64);
-    }
-
-    fn may_have(&self, key: &[u8]) -> bool {
-        let slot = usize::from(slot_of(key).0);
-        self.0[slot / 64] >> (slot % 64) & 1 == 1
-    }
-}
-
 #[inline]
-fn for_each_own_key<'a>(command: &Registered, args: &Args<'a>, mut visit: impl FnMut(&'a [u8])) {
+pub(super) fn for_each_own_key<'a>(
+    command: &Registered,
+    args: &Args<'a>,
+    mut visit: impl FnMut(&'a [u8]),
+) {
     match command.single_key {
         Some(at) => visit(args.at(at)),
         None => _ = for_each_key(command.command, args, |at, _| visit(args.at(at))),
-    }
-}
-
-impl Trial {
-    fn new(databases: &Databases, commands: &[(u16, &Registered, Args)]) -> Self {
-        let (mut examined, mut numbers) = (KeyFilter::default(), SmallVec::<[u16; 2]>::new());
-        for &(database, command, args) in commands {
-            if matches!(command.command.run, Run::Databases(_)) {
-                numbers = (0..databases.count() as u16).collect();
-            } else if !numbers.contains(&database) {
-                numbers.push(database);
-            }
-            if !overwrites(command, &args) {
-                for_each_own_key(command, &args, |key| examined.add(key));
-            }
-        }
-        Self {
-            copies: databases.copies(numbers.into_iter()),
-            examined,
-            copied: HashSet::new(),
-            maybe_copied: KeyFilter::default(),
-        }
-    }
-
-    fn run(
-        &mut self,
-        databases: &mut Databases,
-        command: &Registered,
-        call: &Call,
-        reply: &mut Reply,
-    ) -> CommandResult {
-        let mut keys = SmallVec::<[&[u8]; 4]>::new();
-        for_each_own_key(command, &call.args, |key| keys.push(key));
-        let overwrites = overwrites(command, &call.args);
-        if overwrites && !keys.iter().any(|it| self.examined.may_have(it)) {
-            reply.ok();
-            return Ok(());
-        }
-        let is_copied = |key: &&[u8]| {
-            self.maybe_copied.may_have(key) && self.copied.contains(&(call.database, (*key).into()))
-        };
-        if !command.is_write && !keys.iter().any(is_copied) {
-            return run_or_hold(databases, command, call, reply);
-        }
-        let numbers = match command.command.run {
-            Run::Databases(_) => 0..=databases.count() as u16 - 1,
-            _ => call.database..=call.database,
-        };
-        let only_deletes = matches!(command.command.name, "DEL" | "UNLINK");
-        for (database, key) in numbers.flat_map(|it| keys.iter().map(move |key| (it, *key))) {
-            let keyspace = databases.keyspace(database);
-            self.maybe_copied.add(key);
-            if !self.copied.insert((database, key.into())) || overwrites {
-                continue;
-            } else if !only_deletes {
-                databases.copy_into(&mut self.copies, database, key, call.now);
-            } else if keyspace.contains(key, call.now) {
-                let copies = self.copies.keyspace_mut(database);
-                copies.set_int(key, 0, Deadline::None, call.now);
-            }
-        }
-        use_version_of(&mut self.copies, call);
-        run_or_hold(&mut self.copies, command, call, reply)
     }
 }
 
@@ -547,6 +438,7 @@ pub(super) mod tests {
             is_run: false,
             follows_push: false,
             publishes: false,
+            wants_events: false,
             awaits_sync: false,
             wants_replies: true,
             participants: participants.into(),
@@ -568,7 +460,7 @@ pub(super) mod tests {
             semantics: Call::SEMANTICS_NEWEST,
         };
         let reply = &mut Reply::new(&mut out, call.proto);
-        write_replies(&mut group.databases, &call, reply);
+        crate::internal::trial::write_replies(&mut group.databases, &call, reply);
         String::from_utf8_lossy(&out).replace("\r\n", " ")
     }
 
@@ -671,6 +563,7 @@ pub(super) mod tests {
                 is_run: false,
                 follows_push: false,
                 publishes: false,
+                wants_events: false,
                 awaits_sync: false,
                 wants_replies: false,
                 participants: [0][..].into(),

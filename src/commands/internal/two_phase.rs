@@ -3,7 +3,7 @@
 
 use crate::internal::effects::{Effect, EFFECTS_AT};
 use crate::steps::{id_of, Ending, StageHead, StepKind, SETTLED};
-use crate::transactions::items::for_each_key_from;
+use crate::transactions::items::{for_each_key_from, is_message};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply, Span};
 use ringfort_store::{
     canonical_int, Databases, DetachedValue, PreparedRecord, TransactionId, TxnRecord,
@@ -264,6 +264,7 @@ fn check(databases: &Databases, args: &Args) -> CommandResult {
     for_each_effect(args, |database, command, words| {
         let is_write = matches!(command.command.run, Run::Write(_))
             || command.command.name == PURGE_SLOTS
+            || is_message(command)
             || DatabaseWrite::of(database, &words).is_some();
         let is_known = usize::from(database) < databases.count();
         match is_known && is_write {
@@ -315,11 +316,12 @@ fn carry_out(databases: &mut Databases, call: &Call, args: &Args) -> CommandResu
         };
         nobody_reads.clear();
         let mut reply = Reply::unread(&mut nobody_reads, Proto::Resp2);
-        if matches!(
+        // One group's part of a command that has not run on its keys (MSET, FLUSHDB).
+        let is_part = matches!(
             command.command.spread,
             Spread::ByKey(_) | Spread::Everywhere(_)
-        ) {
-            // One group's part of a command that has not run on its keys (MSET, FLUSHDB).
+        );
+        if is_part || is_message(command) {
             return run_on(databases, command, &call, &mut reply);
         }
         // The keyspace events are published where the full command ran.

@@ -9,7 +9,7 @@ use ringfort_protocol::{Args, OwnedArgs};
 
 use super::listing::lists_keys;
 use crate::internal::effects::covers_databases;
-use crate::{info_sections, registry};
+use crate::{info_sections, registry, Topic};
 
 /// Longer scripts are not analyzed for each call.
 const CONFINED_BYTES_MAX: usize = 4 << 10;
@@ -238,6 +238,8 @@ impl Mentions {
         use Token::{Sign, Text, Word};
         let (tokens, mut found) = (tokens(body).unwrap_or_default(), Self::default());
         for at in 0..tokens.len() {
+            found.publish |=
+                matches!(tokens[at], Text(name) if Topic::published_by(name).is_some());
             let (node, all_keys) = match tokens[at..] {
                 [Word(b"call" | b"pcall"), Sign(b'('), Word(b"unpack" | b"ARGV" | b"args"), ..] => {
                     (true, true)

@@ -95,7 +95,8 @@ pub fn supervise<T>(runner: Runner, command: impl FnOnce() -> T) -> (T, Ending) 
 
 /// The text of the reply to a command that was [stopped](Ending::Stopped) with `error`.
 pub fn error_for(command: &Registered, error: &str) -> String {
-    match command.command.is_scripting() {
+    // Clients recognize by its first word that they may retry.
+    match command.command.is_scripting() || error.starts_with("TRYAGAIN ") {
         true => error.into(),
         false => format!("EXECABORT Transaction discarded because of: {error}"),
     }

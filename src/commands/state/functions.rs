@@ -41,4 +41,6 @@ pub struct Mentions {
     pub node: bool,
     /// Commands that list, count or flush all keys.
     pub all_keys: bool,
+    /// PUBLISH or SPUBLISH. This one is set only by the name itself.
+    pub publish: bool,
 }

@@ -76,8 +76,9 @@ pub fn pack_publish(packing: &mut Packing, database: u16, args: &OwnedArgs) {
     packing.call(database, command, &args.as_args());
 }
 
-fn publish(_: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
+fn publish(databases: &mut Databases, call: &Call, reply: &mut Reply) -> CommandResult {
     let (message, receivers) = message_of(&call.args).ok_or(CommandError::Syntax)?;
+    databases.note_message(call.database);
     keep_published(vec![message]);
     reply.raw(receivers);
     Ok(())

@@ -175,7 +175,10 @@ fn is_synced_by_follower(host: &mut impl BlockingHost, reply: &UnsyncedReply) ->
 
 fn deliver(cx: &mut Context, reply: UnsyncedReply) {
     cx.flush_wanted = true;
-    cx.io.complete_with(reply.target, reply.reply);
+    match reply.follows_messages {
+        true => (cx.io.queues.publishers_replies).push((reply.target, reply.reply)),
+        false => cx.io.complete_with(reply.target, reply.reply),
+    }
 }
 
 /// Has the disk thread sync all that this worker has written, unless it is still syncing.

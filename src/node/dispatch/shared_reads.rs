@@ -305,7 +305,11 @@ impl ReadingThread {
     ) -> bool {
         self.live.refresh();
         let topology = &self.shared.topology;
-        topology.is_undivided_in(version) || topology.is_settled_in(version) && is_in_lane()
+        // Between groups, a write with keyspace events may have to catch up first.
+        topology.is_undivided_in(version)
+            || topology.is_settled_in(version)
+                && is_in_lane()
+                && self.live.notify_keyspace_events == 0
     }
 
     /// Compresses a staged write on this thread, without the worker lock.

@@ -7,8 +7,7 @@ use ringfort_cluster::topology::Topology;
 use ringfort_cluster::{codec, Batch, LogEntry, Old, Stamp, Term};
 use ringfort_commands::events::run_write;
 use ringfort_commands::internal::sessions::ANCHOR;
-use ringfort_commands::internal::staged::{self};
-use ringfort_commands::internal::uploads;
+use ringfort_commands::internal::{trial, uploads};
 use ringfort_commands::steps::{put_serial, Answer, Step, StepKind, ABORTED, COMMITTED, STAGED};
 use ringfort_commands::{scripting, tally, Call, CommandError, CommandResult, Run};
 use ringfort_protocol::{Args, OwnedArgs, Proto, Reply, ReplyLimit};
@@ -40,6 +39,14 @@ struct Applying<'a> {
 }
 
 impl Applying<'_> {
+    /// `count` is the number of published messages before the command that has just run.
+    #[inline]
+    fn note_messages_since(&self, count: usize, replies: &mut impl ReplySink) {
+        if self.is_local && scripting::published_count() > count {
+            replies.note_published();
+        }
+    }
+
     /// The seed of the next write.
     #[inline(always)]
     fn seed(&self) -> u64 {
@@ -267,9 +274,8 @@ impl GroupReplica {
                 let args = whole.as_ref().map_or(call.args, OwnedArgs::as_args);
                 self.scratch
                     .end_scripts(&self.databases, pending.command, &call);
-                replies.set_published(scripting::published_count() > messages);
+                applying.note_messages_since(messages, replies);
                 self.finish_write(pending, &args, run, applying, replies);
-                replies.set_published(false);
                 continue;
             }
             if pending.command.is_assembly {
@@ -288,9 +294,10 @@ impl GroupReplica {
                 None if pending.is_atomic => _ = self.run_write(pending, &call, usize::MAX),
                 None => return Some((at, Hindrance::Write(self.large_work(pending, &call)))),
             }
-            replies.set_published(messages.is_some_and(|it| scripting::published_count() > it));
+            if let Some(messages) = messages {
+                applying.note_messages_since(messages, replies);
+            }
             self.finish_write(pending, &call.args, run, applying, replies);
-            replies.set_published(false);
             if replies.awaits_anchors() && commands.list[at].command.command.name == ANCHOR {
                 self.run_anchored(call.arg(1), applying.stamp, replies);
             }
@@ -420,6 +427,7 @@ impl GroupReplica {
             self.databases
                 .set_untouched(command.run.only_database(call.database), true);
         }
+        let mut events = Vec::new();
         let result = match command.run {
             Run::Write(run) => {
                 reply = reply.expecting_up_to(elements_max);
@@ -456,7 +464,8 @@ impl GroupReplica {
                     let limits = self.scratch.limits.unwrap_or_default();
                     let limit = limits.of_transaction(data_bytes);
                     reply.limit_to(limit);
-                    let mut write = || staged::write_replies(&mut self.databases, call, &mut reply);
+                    let mut write =
+                        || events = trial::write_replies(&mut self.databases, call, &mut reply);
                     if self.scratch.limits.is_some() && Capability::HELD_READS.is_in(call.semantics)
                     {
                         reads = limits.holding(call.seed, true, limit).during(write);
@@ -491,6 +500,7 @@ impl GroupReplica {
             && Answer::of(&self.scratch.reply) == Answer::Data
         {
             let serial = self.databases.redo_number(RedoNumber::LastVote);
+            self.scratch.reply.append(&mut events);
             put_serial(serial, &mut self.scratch.reply);
         }
         if untouched {

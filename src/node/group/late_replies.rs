@@ -7,7 +7,7 @@ use ringfort_commands::steps::{Ending, Step};
 use std::collections::VecDeque;
 
 use ringfort_cluster::timers;
-use ringfort_commands::internal::staged;
+use ringfort_commands::internal::{staged, trial};
 use ringfort_commands::{tally, Call};
 use ringfort_protocol::{Proto, Reply, ReplyLimit};
 use ringfort_store::{Databases, Timestamp, TransactionId};
@@ -56,8 +56,9 @@ impl LateReplies {
             let (call, mut out) = (Call { proto, ..*step }, Vec::new());
             let mut reply = Reply::new(&mut out, proto);
             reply.limit_to(ReplyLimit::Unread(BYTES_MAX));
-            staged::write_replies(databases, &call, &mut reply);
+            let events = trial::write_replies(databases, &call, &mut reply);
             are_whole &= !reply.finish(0);
+            out.extend(events);
             out
         });
         let bytes = match are_whole {

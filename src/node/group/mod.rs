@@ -40,6 +40,7 @@ mod written_keys;
 mod zero_copy;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ringfort_cluster::entry::{SEMANTICS_FIRST, SEMANTICS_VERSION};
@@ -110,6 +111,8 @@ pub struct GroupReplica {
     split: split::SplitState,
     /// Only while this replica leads.
     pub(crate) repair: Option<Box<repair::Repair>>,
+    /// Each clone stands for messages of its commits that are not delivered yet.
+    pub(crate) messages_in_flight: Arc<()>,
 }
 
 /// How far a replica's files are behind its memory.
@@ -167,6 +170,7 @@ impl GroupReplica {
             late_replies: Default::default(),
             split: Default::default(),
             repair: None,
+            messages_in_flight: Arc::default(),
         };
         if let Some(owned) = split::ownership_in(&group.databases) {
             group.set_routed_slots(Some((owned.slots, MapVersion::ZERO)));
@@ -200,6 +204,11 @@ impl GroupReplica {
     /// Whether no proposed entry is in flight or partly applied.
     pub fn is_drained(&self) -> bool {
         self.proposals.in_flight.is_empty() && self.pauses.current.is_none()
+    }
+
+    /// Whether its keys have to stay with this leader: the messages of another could pass those of their last commits.
+    pub(crate) fn has_messages_in_flight(&self) -> bool {
+        Arc::strong_count(&self.messages_in_flight) > 1 && !planted!(LeaderLeavesMessages)
     }
 
     /// Whether every accepted command has been applied.

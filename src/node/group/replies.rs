@@ -37,8 +37,8 @@ pub trait ReplySink {
         self.reply(pending, args, outline);
     }
 
-    /// Whether the next reply is that of a script or transaction that has published.
-    fn set_published(&mut self, _has_published: bool) {}
+    /// The next reply is that of a script or transaction that has published.
+    fn note_published(&mut self) {}
 
     /// Where to put locked values for a coordinator in this process. Called before the reply.
     fn value_sink(&mut self, _pending: &PendingCommand) -> Option<&mut Vec<Gathered>> {

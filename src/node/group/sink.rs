@@ -2,6 +2,7 @@
 //! commands, and queues the reads that are too large for one turn.
 
 use ringfort_cluster::GroupId;
+use ringfort_commands::events::kind_and_name;
 use ringfort_commands::held_reads::HeldRead;
 use ringfort_commands::internal::exclusive::lists_all;
 use ringfort_commands::scripting::PUT_OFF;
@@ -55,8 +56,8 @@ impl ReplySink for ReplyRouter {
         reply_to_any(self, pending, args, outline);
     }
 
-    fn set_published(&mut self, has_published: bool) {
-        self.has_published = has_published;
+    fn note_published(&mut self) {
+        self.has_published = true;
     }
 
     fn suspend_call(&mut self) -> SuspendedCall {
@@ -126,6 +127,13 @@ impl ReplySink for ReplyRouter {
             // The events were recorded where the whole command ran.
             key_events.events.clear();
         }
+        // A blocked command is answered in its group's order, and its connection catches up afterwards.
+        let waits = |it: &PendingCommand| {
+            it.is_awaited() && !matches!(it.target.waiter, Waiter::Blocked(_) | Waiter::Eviction)
+        };
+        let mut kinds = key_events.events.iter().map(|it| kind_and_name(it.2).0);
+        self.has_published |=
+            pending.is_some_and(waits) && kinds.any(|it| it & self.event_kinds != 0);
         self.note_key_events(pending.map(|pending| &pending.target), key_events);
     }
 
@@ -137,6 +145,7 @@ impl ReplySink for ReplyRouter {
 
 #[cold]
 fn defer_script(io: &mut ReplyRouter, pending: &PendingCommand, args: &Args) {
+    io.has_published = false;
     let script = Forwarded::again(pending, args, GroupId(0));
     io.queues.deferred_scripts.extend(script);
 }
@@ -155,21 +164,28 @@ fn reply_to_any(io: &mut ReplyRouter, pending: &PendingCommand, args: &Args, rep
             &pending.target,
         );
     }
-    if pending.command.step.is_some() && awaits_sync(args, reply) {
+    let is_step = pending.command.step.is_some();
+    let follows_messages =
+        std::mem::take(&mut io.has_published) || is_step && precedes_messages(args);
+    if is_step && awaits_sync(args, reply) {
         return io.queues.unsynced_replies.push(UnsyncedReply {
             target: pending.target,
             reply: reply.to_vec(),
             after: None,
+            follows_messages,
         });
-    } else if io.has_published || pending.command.step.is_some() && precedes_messages(args) {
+    } else if follows_messages {
         return (io.queues.publishers_replies).push((pending.target, reply.to_vec()));
     }
     io.complete(pending.target, reply);
 }
 
-/// Whether a step asks for the vote on a transaction whose coordinator will publish.
+/// Whether a step asks for the vote on a transaction whose messages may leave from another worker.
 fn precedes_messages(step: &Args) -> bool {
-    matches!(Step::of(step), Some((_, Step::Stage(head))) if head.publishes)
+    match Step::of(step) {
+        Some((_, Step::Stage(head))) => head.publishes && !planted!(VotePassesMessages),
+        step => matches!(step, Some((_, Step::Prepare))),
+    }
 }
 
 impl Forwarded {

@@ -260,10 +260,7 @@ impl GroupReplica {
             },
             _ => {
                 reached("scripts skipped", 1);
-                // Clients recognize by its first word that they may retry.
-                if error != UNANSWERED {
-                    error = error_for(pending.command, &error);
-                }
+                error = error_for(pending.command, &error);
                 self.scratch.reply.clear();
                 Reply::new(&mut self.scratch.reply, call.proto).error(&error);
             }

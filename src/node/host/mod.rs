@@ -69,7 +69,7 @@ impl NodeHost {
         Self {
             notifier: Notifier {
                 catch_ups: Default::default(),
-                waiting_messages: Default::default(),
+                publishers: Default::default(),
                 interests: shared.interests.clone(),
                 trackers: shared.trackers.clone(),
                 event_setting: shared.events.clone(),

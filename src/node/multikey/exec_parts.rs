@@ -10,7 +10,7 @@ use ringfort_commands::{for_each_key, Merge, Spread};
 use ringfort_protocol::{Args, OwnedArgs};
 
 use super::spread::{split_and_join, split_shape};
-use crate::reply::collector::{ExecLayout, ReplySource};
+use crate::reply::collector::{ExecLayout, Join, ReplySource};
 use crate::request::invocation::Invocation;
 use crate::request::line::CommandLine;
 
@@ -22,9 +22,11 @@ pub(crate) struct ExecParts {
     pub messages: Vec<Said>,
 }
 
-/// None if the call is no RF.EXEC, or a command needs keys of several groups at once.
+/// None if the call is no RF.EXEC, or a command needs keys of several groups at once. With `has_events`, a write such as DEL gets
+/// one piece for each key, so that the layout has their order.
 pub(crate) fn split_exec(
     call: &Invocation,
+    has_events: bool,
     group_of: impl Fn(&[u8]) -> GroupId,
 ) -> Option<ExecParts> {
     call.command.command.keys_within?;
@@ -66,11 +68,15 @@ pub(crate) fn split_exec(
                 if is_message(command) {
                     let (message, reply) = message_of(&args)?;
                     messages.push(message);
-                    sources.push(ReplySource::Known(reply.to_vec()));
+                    sources.push(ReplySource::Message(reply.to_vec()));
                     continue;
                 }
                 let merge = merge_of(&within)?;
-                let (pieces, join) = split_and_join(&within, merge, &group_of);
+                let (pieces, join) =
+                    match has_events && command.is_write && merge != Merge::InKeyOrder {
+                        true => (key_by_key(&within, &group_of), Join::Merge(merge)),
+                        false => split_and_join(&within, merge, &group_of),
+                    };
                 for (number, (group, piece)) in pieces.iter().enumerate() {
                     add(
                         *group,
@@ -89,6 +95,13 @@ pub(crate) fn split_exec(
         layout,
         messages,
     })
+}
+
+fn key_by_key(call: &Invocation, group_of: impl Fn(&[u8]) -> GroupId) -> Vec<(GroupId, OwnedArgs)> {
+    let (args, (first, step)) = (&call.args, split_shape(call));
+    let piece = |at| OwnedArgs::new(args.from(0).take(first).chain(args.from(at).take(step)));
+    let keys = (first..args.len()).step_by(step);
+    keys.map(|at| (group_of(args.at(at)), piece(at))).collect()
 }
 
 fn item_of(database: u16, piece: &Args, is_counted: bool) -> OwnedArgs {

@@ -19,7 +19,7 @@ use super::MultiKeyHost;
 use crate::context::{Context, Dispatcher};
 use crate::forward::misrouted::{is_stranded_script, SPLIT_APART};
 use crate::group::KeyToRead;
-use crate::notify::script_messages::answer_script;
+use crate::notify::commit_messages::answer_after;
 use crate::reply::io::Gathered;
 use crate::request::invocation::{ClientCall, Invocation};
 use crate::request::line::CommandLine;
@@ -111,10 +111,10 @@ fn run_here<H: MultiKeyHost>(host: &mut H, invocation: &Invocation, keys: Keys, 
         }
         Executed::Done(Ok(outcome)) => {
             assert!(outcome.effects.is_empty(), "only a transaction may write");
-            cx.io.note_events(outcome.notifications.events);
             cx.flush_wanted = true;
-            answer_script(host, target, outcome.reply, &outcome.notifications.messages);
-            host.record_reads(outcome.notifications.reads, false);
+            let it = outcome.notifications;
+            answer_after(host, target, outcome.reply, (it.events, it.messages));
+            host.record_reads(it.reads, false);
         }
     }
 }

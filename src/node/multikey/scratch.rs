@@ -13,7 +13,7 @@ use super::gathered::{
 use super::MultiKeyHost;
 use crate::capability::Capability;
 use crate::context::Context;
-use crate::notify::script_messages::answer_script;
+use crate::notify::commit_messages::answer_after;
 use crate::reply::io::Gathered;
 use crate::request::invocation::{ClientCall, Invocation};
 
@@ -88,7 +88,7 @@ pub(crate) fn run_without_keys(host: &mut impl MultiKeyHost, call: &ClientCall) 
         return cx.answer(call.conn, call.wanted, &out);
     }
     let target = cx.io.target_of(call);
-    answer_script(host, target, out, &messages);
+    answer_after(host, target, out, (Vec::new(), messages));
 }
 
 /// Runs any command on `scratch`, whose expiry times and `now` use the wall clock.

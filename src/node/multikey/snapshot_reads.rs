@@ -82,7 +82,7 @@ fn send(host: &mut impl MultiKeyHost, read: SnapshotRead) {
             (groups.into_iter().map(part).collect(), Join::Merge(merge))
         }
         _ => {
-            let Some(mut split) = split_exec(&call, |key| cx.group_of(key)) else {
+            let Some(mut split) = split_exec(&call, false, |key| cx.group_of(key)) else {
                 return host.run_as_transaction(&call, read.request.target);
             };
             (split.parts.iter_mut()).for_each(|it| it.1.extend_front([call.args.at(0)]));

@@ -1,8 +1,10 @@
 //! Keyspace events. The replica that has proposed an entry publishes its events, even if it has stopped leading since;
-//! the others and replay publish none. So an event is published once in the cluster, or not at all if that node fails first.
+//! the others and replay publish none. Those of a transaction between groups leave with its [messages](super::commit_messages).
+//! So an event is published once in the cluster, or not at all if that node fails first.
 
 use ringfort_commands::events::{kind_and_name, BY_EVENT, BY_KEY, MISSED};
-use ringfort_commands::{ClientReach, Topic};
+use ringfort_commands::scripting::Said;
+use ringfort_commands::Topic;
 use ringfort_settings::{Id, ValueSource};
 use ringfort_store::{EventFilter, KeyspaceEvent};
 
@@ -20,7 +22,7 @@ pub fn apply_setting(cx: &mut Context, trackers: &Trackers, propagation: bool) {
         misses: is_published && kinds & MISSED != 0,
         ..EventFilter::default()
     };
-    cx.io.publishes_evictions = cx.events.events;
+    cx.io.event_kinds = if cx.events.events { kinds } else { 0 };
     (0..cx.groups.len()).for_each(|place| update_filter(cx, trackers, place, propagation));
 }
 
@@ -89,34 +91,49 @@ pub fn collect_misses(cx: &mut Context) {
     }
 }
 
-/// Publishes the events and key changes that this worker's groups recorded in this turn.
+/// Reports the key changes that this worker's groups have recorded in this turn.
 #[cold]
-pub fn publish(worker: &mut impl NotifyHost) {
+pub fn report_changes(worker: &mut impl NotifyHost) {
     let (notifier, links) = worker.notifier();
-    let (changes, events) = KeyChanges::split(std::mem::take(&mut links.cx.io.queues.key_events));
-    notifier.caches.report(changes);
-    publish_events(worker, events);
+    let recorded = std::mem::take(&mut links.cx.io.queues.key_changes);
+    notifier.caches.report(KeyChanges::of(recorded));
+    run_actions(worker);
 }
 
-pub(crate) fn publish_events(
-    worker: &mut impl NotifyHost,
-    events: impl IntoIterator<Item = KeyedEvent>,
-) {
-    let (notifier, links) = worker.notifier();
-    notifier.catch_ups.note_messages();
-    let (wanted, pubsub) = (links.cx.live.notify_keyspace_events, &notifier.pubsub);
-    let publish = |channel: &[u8], message: &[u8]| {
-        pubsub.publish(ClientReach::Cluster, Topic::Channel, channel, message);
-    };
+/// What commands have published: their messages, each in its place among their events. `wanted` is `notify-keyspace-events`.
+pub(crate) fn in_order(wanted: u32, events: Vec<KeyedEvent>, messages: Vec<Said>) -> Vec<Said> {
+    let (mut all, mut messages) = (Vec::new(), messages.into_iter());
     for (database, key, event) in events {
-        let (kind, name) = kind_and_name(event);
-        if wanted & kind != 0 && wanted & BY_KEY != 0 {
-            let prefix = format!("__keyspace@{database}__:");
-            publish(&[prefix.as_bytes(), &key].concat(), name.as_bytes());
-        }
-        if wanted & kind != 0 && wanted & BY_EVENT != 0 {
-            publish(format!("__keyevent@{database}__:{name}").as_bytes(), &key);
+        if event == KeyspaceEvent::Message {
+            all.extend(messages.next());
+        } else {
+            let (kind, name) = kind_and_name(event);
+            add_messages(wanted, (database, &key), (kind, name.as_bytes()), &mut all);
         }
     }
-    run_actions(worker);
+    all.extend(messages);
+    all
+}
+
+/// Adds the messages of one event.
+pub(crate) fn add_messages(
+    wanted: u32,
+    (database, key): (u16, &[u8]),
+    (kind, name): (u32, &[u8]),
+    all: &mut Vec<Said>,
+) {
+    for (by, prefix, subject, message) in [
+        (BY_KEY, "keyspace", key, name),
+        (BY_EVENT, "keyevent", name, key),
+    ] {
+        if wanted & kind != 0 && wanted & by != 0 {
+            all.push(Said {
+                topic: Topic::Channel,
+                channel: [format!("__{prefix}@{database}__:").as_bytes(), subject]
+                    .concat()
+                    .into(),
+                message: message.into(),
+            });
+        }
+    }
 }

@@ -6,6 +6,7 @@
 mod batches;
 pub(crate) mod behind_commits;
 pub mod catch_up;
+pub(crate) mod commit_messages;
 pub(crate) mod event_setting;
 pub(crate) mod events;
 pub(crate) mod gaps;
@@ -13,7 +14,6 @@ mod held;
 pub mod monitor;
 mod prefixes;
 pub(crate) mod pubsub;
-pub(crate) mod script_messages;
 pub mod tracking;
 pub(crate) mod wire;
 
@@ -54,7 +54,7 @@ pub struct Notifier {
     pub caches: Caches,
     pub gaps: Gaps,
     pub(crate) catch_ups: catch_up::CatchUps,
-    pub(crate) waiting_messages: behind_commits::WaitingMessages,
+    pub(crate) publishers: behind_commits::WaitingPublishers,
     /// Set while the node lacks its metadata lease.
     pub(crate) held: Option<held::HeldMessages>,
     // Shared with the other workers.

@@ -52,9 +52,9 @@ const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
 /// The topic of a PUBLISH or SPUBLISH, and the subscribers that its reply counts.
 pub(crate) fn audience(args: &Args, session: &Session) -> (Topic, ClientReach) {
-    match args.at(0).eq_ignore_ascii_case(b"PUBLISH") {
-        true => (Topic::Channel, session.reach()),
-        false => (Topic::ShardChannel, ClientReach::Cluster),
+    match Topic::published_by(args.at(0)) {
+        Some(Topic::Channel) => (Topic::Channel, session.reach()),
+        _ => (Topic::ShardChannel, ClientReach::Cluster),
     }
 }
 
@@ -430,7 +430,7 @@ impl PubSub {
             ..Published::new(topic, channel, message)
         };
         // The lines of MONITOR have no order between nodes.
-        if topic != Topic::Commands && self.needs_batch_for(&to) {
+        if topic != Topic::Commands && self.needs_batch(&to) {
             self.is_posting.set(true);
             self.act(PubsubAction::Post(published, to));
         } else {
@@ -468,13 +468,8 @@ impl PubSub {
         }
     }
 
-    /// Whether a message on this channel could not be delivered at once.
-    pub(super) fn needs_batch(&self, topic: Topic, channel: &[u8]) -> bool {
-        let to = self.interests.destinations(topic, channel);
-        !to.is_empty() && self.needs_batch_for(&to)
-    }
-
-    fn needs_batch_for(&self, to: &Destinations) -> bool {
+    /// Whether a message could not be delivered at once.
+    fn needs_batch(&self, to: &Destinations) -> bool {
         let is_idle =
             !self.is_posting.get() && self.outgoing.is_empty() && self.incoming.is_empty();
         to.leave(self.worker) || !is_idle

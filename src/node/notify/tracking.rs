@@ -36,7 +36,7 @@ mod trackers;
 use ringfort_store::KeyEvents;
 
 use super::wire::NotifyRecord;
-use crate::reply::io::{ChangedBy, KeyedEvent};
+use crate::reply::io::ChangedBy;
 pub use caches::Caches;
 pub(super) use caches::TrackingAction;
 pub use relay::{Relay, Relayed};
@@ -60,19 +60,18 @@ impl KeyChanges {
         all: true,
     };
 
-    /// Splits what the groups recorded in a turn into key changes and keyspace events.
-    pub fn split(recorded: Vec<(ChangedBy, KeyEvents)>) -> (Self, Vec<KeyedEvent>) {
-        let (mut changes, mut events) = (Self::default(), Vec::new());
+    /// Collects what the groups have recorded in a turn.
+    pub fn of(recorded: Vec<(ChangedBy, KeyEvents)>) -> Self {
+        let mut changes = Self::default();
         for (by, recorded) in recorded {
             changes.all |= recorded.all_changed;
             let keys = recorded.changed.into_iter();
             changes.keys.extend(keys.map(|key| (key, by)));
-            events.extend(recorded.events);
         }
         let bytes: usize = changes.keys.iter().map(|(key, _)| key.len()).sum();
         match changes.all || bytes > CHANGED_BYTES_MAX {
-            true => (Self::ALL, events),
-            false => (changes, events),
+            true => Self::ALL,
+            false => changes,
         }
     }
 

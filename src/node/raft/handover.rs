@@ -243,6 +243,7 @@ pub(super) fn try_transfer(host: &mut impl RaftHost, place: usize) {
     let parts = host.raft_parts();
     let local = &parts.cx.groups[place];
     if !local.is_drained()
+        || local.has_messages_in_flight()
         || local.standing.has_abdicated
         || local.replica.transferring_to().is_some()
     {

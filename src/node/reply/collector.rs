@@ -44,6 +44,8 @@ pub struct ExecLayout {
 #[derive(PartialEq, Eq)]
 pub enum ReplySource {
     Known(Vec<u8>),
+    /// Likewise, for the next of the transaction's messages.
+    Message(Vec<u8>),
     /// The next reply of this group.
     Group(GroupId),
     /// The next reply of each of these groups.
@@ -67,7 +69,7 @@ impl ExecLayout {
         reply.array(self.sources.len());
         for source in &self.sources {
             match source {
-                ReplySource::Known(known) => reply.raw(known),
+                ReplySource::Known(known) | ReplySource::Message(known) => reply.raw(known),
                 ReplySource::Group(group) => reply.raw(next(group)?),
                 ReplySource::Merged(how, groups) => {
                     let pieces: Vec<&[u8]> = groups.iter().map(&mut next).collect::<Option<_>>()?;

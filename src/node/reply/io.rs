@@ -93,8 +93,8 @@ pub struct ReplyRouter {
     pub(crate) locked_values: Vec<Gathered>,
     pub queues: Queues,
 
-    /// Whether evictions publish keyspace events.
-    pub(crate) publishes_evictions: bool,
+    /// `notify-keyspace-events`, or 0 if that publishes nothing.
+    pub(crate) event_kinds: u32,
     /// A write that touches more elements is applied on a background thread.
     pub(crate) writes_elements_max: usize,
     pub(crate) reply_limits: ReplyLimits,
@@ -122,6 +122,8 @@ pub(crate) struct UnsyncedReply {
     pub reply: Vec<u8>,
     /// The group and its commit index, if the step was applied from an entry.
     pub after: Option<(GroupId, Index)>,
+    /// It then joins [`Queues::publishers_replies`].
+    pub follows_messages: bool,
 }
 
 /// What groups leave for higher subsystems, which drain it at the end of the turn.
@@ -131,7 +133,7 @@ pub struct Queues {
     pub(crate) step_replies: Vec<StepReply>,
     /// Those that must wait until the log is on disk.
     pub(crate) unsynced_replies: Vec<UnsyncedReply>,
-    /// The replies of applied scripts whose messages are about to be published.
+    /// Replies that wait until the messages and events of the commands applied so far are delivered.
     pub(crate) publishers_replies: Vec<(ReplyTo, Vec<u8>)>,
     /// Slow steps by transaction number. Each precedes its reply in `step_replies`.
     pub(crate) slow_steps: Vec<(u32, TimedCommand)>,
@@ -156,8 +158,10 @@ pub struct Queues {
     /// Complete collectors that wait for a background thread to merge their parts.
     pub(crate) large_merges: VecDeque<Collector>,
     pub key_walks: KeyWalks,
-    /// This turn's key changes, for client tracking and keyspace events.
-    pub(crate) key_events: Vec<(ChangedBy, KeyEvents)>,
+    /// This turn's key changes, for client tracking.
+    pub(crate) key_changes: Vec<(ChangedBy, KeyEvents)>,
+    /// Keyspace events that are not published yet.
+    pub(crate) events: Vec<KeyedEvent>,
     pub(crate) monitor: MonitorQueue,
     /// ACL denials in scripts that are not logged yet.
     pub(crate) script_denials: Vec<ScriptDenial>,
@@ -221,7 +225,7 @@ impl ReplyRouter {
             outgoing: (0..workers).map(|_| Vec::new()).collect(),
             locked_values: Vec::new(),
             queues: Queues::default(),
-            publishes_evictions: false,
+            event_kinds: 0,
             writes_elements_max: usize::MAX,
             reply_limits: ReplyLimits::default(),
             large_replies: LargeReplies::default(),

@@ -54,6 +54,8 @@ pub struct Sequencer {
     pub queue: Option<Box<Queue>>,
     /// The connection is closed in place of an UNKNOWN reply, as if the server had crashed. Its deferred commands never run.
     pub is_abandoned: bool,
+    /// Its commands may publish while it has received fewer bytes than this (`notify/behind_commits.rs`).
+    pub caught_up_below: u64,
     /// Replies before this number are expected to be large, because an earlier one was.
     large_until: u64,
     /// The number after that of the last forwarded write or anchored read.

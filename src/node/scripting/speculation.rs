@@ -22,7 +22,7 @@ use super::ScriptHost;
 use crate::context::{Context, LocalRead};
 use crate::forward::misrouted::is_misrouted;
 use crate::multikey::scratch::empty_databases;
-use crate::notify::script_messages::answer_script;
+use crate::notify::commit_messages::answer_after;
 use crate::os::background::STACK_BYTES;
 use crate::reply::io::Forwarded;
 use crate::request::identity::{group_of_request, SKIPPED};
@@ -175,7 +175,7 @@ fn reply(host: &mut impl ScriptHost, script: &Forwarded, result: SpeculativeRun)
     io.took(result.took_ns);
     let nanos = io.count_timed(script.command, script.database, &result.reply, 1);
     io.note_duration(script.command, &args, nanos, &script.target);
-    answer_script(host, script.target, result.reply, &result.said);
+    answer_after(host, script.target, result.reply, (Vec::new(), result.said));
     host.cx_mut().flush_wanted = true;
 }
 

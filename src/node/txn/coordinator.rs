@@ -22,6 +22,7 @@ mod two_phase;
 
 use ringfort_cluster::{GroupId, MapVersion};
 use ringfort_commands::internal::redo::Share;
+use ringfort_commands::internal::trial::split_events;
 use ringfort_commands::internal::two_phase::Effects;
 use ringfort_commands::report::DatabaseSize;
 use ringfort_commands::scripting::Said;
@@ -97,6 +98,8 @@ pub struct Participant {
     share: Share,
     /// Its reply to RF.STAGE.
     replies: Vec<u8>,
+    /// The keyspace events that came with that.
+    events: Vec<u8>,
     /// The group's fence, as far as is known.
     pub fence: u64,
     /// It is locked before the others, and its locks are waited for.
@@ -261,6 +264,10 @@ pub struct Coordinator {
     /// What it publishes if it commits, and whether a group can do that for it.
     pub messages: Vec<Said>,
     pub may_log_messages: bool,
+    /// The groups run its commands, and have yet to report the keyspace events of these.
+    pub wants_events: bool,
+    /// `notify-keyspace-events`.
+    pub event_kinds: u32,
     listings: exclusive::Listings,
     /// How the groups' replies make up the client's, if they run its commands.
     layout: Option<(ExecLayout, Proto)>,
@@ -297,6 +304,8 @@ impl Coordinator {
             key_totals: None,
             messages: Vec::new(),
             may_log_messages: false,
+            wants_events: false,
+            event_kinds: 0,
             listings: Default::default(),
             layout: None,
             stage: Stage::Over,
@@ -418,6 +427,10 @@ impl Coordinator {
             return Vec::new();
         }
         let (reply, serial) = split_serial(reply);
+        let (reply, events) = split_events(reply);
+        if !events.is_empty() {
+            self.participants[at].events = events.into();
+        }
         let share = &mut self.participants[at].share;
         // The first one is exact. A later one is from a synced log, so it is never redone.
         share.serial = if share.serial == 0 {

@@ -7,12 +7,13 @@ mod verdict;
 
 use crate::group::locks::RemoteCaller;
 use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::mem::take;
 use std::sync::Arc;
 
 use ringfort_cluster::{timers, GroupId, MapVersion, Monotonic};
 use ringfort_commands::internal::sessions::Receipts;
 use ringfort_commands::internal::two_phase::Effects;
-use ringfort_commands::scripting::KeyPredictor;
+use ringfort_commands::scripting::{KeyPredictor, Said};
 use ringfort_commands::steps::StepKind;
 use ringfort_commands::transactions::confined::{NO_ROOM, UNDONE};
 use ringfort_commands::transactions::on_copies::Pages;
@@ -32,12 +33,13 @@ use super::request::{Claim, TransactionRequest};
 use super::run_locked::take_listed;
 use super::steps::{release_locks_of, LargeStep};
 use super::{plan, timing, TxnHost};
+use crate::capability::Capability;
 use crate::context::Context;
 use crate::forward::misrouted::{is_stranded_script, MISROUTED, SPLIT_APART};
 use crate::multikey::gathered::{named_keys, AssumedRun, GatheredOutcome, Notifications};
 use crate::multikey::scan::pages::ListedPages;
 use crate::notify::catch_up::{owe, Debt};
-use crate::notify::script_messages;
+use crate::notify::{commit_messages, events};
 use crate::os::pool::ThreadPool;
 use crate::os::reached;
 use crate::os::region::free;
@@ -47,7 +49,7 @@ use crate::request::target::Waiter;
 use execution::{execute, take_worked};
 use sending::send_steps;
 pub(super) use sending::{renew_locks, send_forgets};
-use verdict::{after_abort, fail_members, respond};
+use verdict::{after_abort, fail_members, is_unknown, respond};
 
 /// Attempts that may fail for another reason than a conflict before the client gets TRYAGAIN: in
 /// all, and once the time that a command waits for a leader is over.
@@ -167,7 +169,7 @@ pub(super) struct RunningTransaction {
     pub has_predicted: bool,
     /// The large values of its effects, by group. Groups of this process take them without a copy.
     outputs: BTreeMap<GroupId, Vec<Gathered>>,
-    /// The events to publish after the commit.
+    /// What is reported after the commit.
     pub notifications: Notifications,
     debt: Option<Debt>,
     pub paused: Option<Paused>,
@@ -218,11 +220,13 @@ pub(super) fn begin(host: &mut impl TxnHost, mut request: TransactionRequest) {
 /// Registers a coordinator and sends its first steps.
 pub(super) fn run(
     host: &mut impl TxnHost,
-    coordinator: Coordinator,
+    mut coordinator: Coordinator,
     request: Option<TransactionRequest>,
     steps: Vec<Step>,
 ) {
     let (transactions, cx) = host.transactions_and_cx();
+    coordinator.may_log_messages = cx.has(Capability::MESSAGES_IN_COMMITS);
+    coordinator.event_kinds = cx.io.event_kinds;
     let number = transactions.last_number.wrapping_add(1);
     transactions.last_number = number;
     let claims = request
@@ -281,21 +285,17 @@ pub(crate) fn on_worked(host: &mut impl TxnHost, number: u32, worked: Worked) {
 /// Sends steps and performs the coordinator's actions, until it waits for replies or is over.
 pub(super) fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>) {
     loop {
-        note_debt(host, number);
-        let running = host.transactions().running.get_mut(&number);
-        if let Some(messages) = running.and_then(|it| it.coordinator.take_messages()) {
-            return script_messages::publish(host, &messages, move |it| advance(it, number, steps));
+        if let Some(messages) = due_messages(host, number) {
+            return commit_messages::publish(host, &messages, move |it| advance(it, number, steps));
         }
-        send_steps(host, number, std::mem::take(&mut steps));
+        send_steps(host, number, take(&mut steps));
         let transactions = host.transactions();
         let all = &mut transactions.running;
         let Some(running) = all.get_mut(&number) else {
             return;
         };
         if !running.coordinator.blocks_others() {
-            transactions
-                .batches
-                .release(&std::mem::take(&mut running.claims));
+            transactions.batches.release(&take(&mut running.claims));
         } else if let Some(group) = running.coordinator.sealing_group() {
             // The next batch on a hot key then overlaps with this one's last round.
             let free: Vec<Claim>;
@@ -329,7 +329,7 @@ pub(super) fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>
                 return end_confined(host, request.expect("it has no reply yet"), &reply);
             }
             Some(CoordinatorAction::Committed(reply)) => {
-                let notifications = std::mem::take(&mut running.notifications);
+                let notifications = take(&mut running.notifications);
                 running.debt = None;
                 if let Some(request) = running.request.take() {
                     if running.coordinator.participants.len() > 1 {
@@ -348,11 +348,19 @@ pub(super) fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>
                     continue;
                 };
                 let (transactions, cx) = host.transactions_and_cx();
-                let running = &transactions.running[&number];
+                let running = transactions
+                    .running
+                    .get_mut(&number)
+                    .expect("it is running");
+                let is_lost = running.coordinator.publishes() && is_unknown(cx, running, &action);
+                let lost = is_lost.then(|| running.coordinator.give_up_messages());
                 let verdict =
                     after_abort(cx, &mut transactions.contention, running, request, action);
                 if running.coordinator.is_over() {
                     transactions.running.remove(&number);
+                }
+                if let Some(messages) = lost {
+                    commit_messages::report_lost(host, messages.as_deref());
                 }
                 return verdict.carry_out(host);
             }
@@ -362,15 +370,14 @@ pub(super) fn advance(host: &mut impl TxnHost, number: u32, mut steps: Vec<Step>
     }
 }
 
-fn note_debt(host: &mut impl TxnHost, number: u32) {
+/// Takes what a transaction has to publish now. Until then, that is a debt.
+fn due_messages(host: &mut impl TxnHost, number: u32) -> Option<Vec<Said>> {
     let running = host.transactions().running.get(&number);
-    let notifies = |it: &RunningTransaction| {
-        !it.notifications.events.is_empty() || !it.coordinator.messages.is_empty()
-    };
-    if running.is_some_and(|it| it.debt.is_none() && notifies(it)) {
-        let debt = Some(owe(host));
-        (host.transactions().running.entry(number)).and_modify(|it| it.debt = debt);
-    }
+    running.filter(|it| it.coordinator.publishes())?;
+    let debt = owe(host);
+    let running = host.transactions().running.get_mut(&number)?;
+    running.debt.get_or_insert(debt);
+    running.coordinator.take_messages()
 }
 
 /// Handles the reply to an RF.EXECCONFINED.
@@ -423,7 +430,7 @@ impl RunningTransaction {
     }
 
     pub fn drop_values(&mut self) {
-        let inputs = std::mem::take(&mut self.inputs);
+        let inputs = take(&mut self.inputs);
         let count: usize = inputs.local.iter().map(Vec::len).sum();
         self.assumed = None;
         free(inputs, count * FREE_KEY_COST_BYTES);
@@ -446,7 +453,13 @@ impl RunningTransaction {
             }
             Ok((outcome, effects)) => {
                 self.notifications = outcome.notifications;
-                self.coordinator.messages = std::mem::take(&mut self.notifications.messages);
+                let it = &mut self.notifications;
+                // The key misses of a read need no commit.
+                if !effects.is_empty() || !it.messages.is_empty() {
+                    let (events, messages) = (take(&mut it.events), take(&mut it.messages));
+                    self.coordinator.messages =
+                        events::in_order(self.coordinator.event_kinds, events, messages);
+                }
                 if outcome.has_lost_commands {
                     self.coordinator.protection = Protection::Syncs;
                 }

@@ -18,9 +18,9 @@ use super::multi::{is_script, ExecHost};
 use crate::capability::Capability;
 use crate::clients::OpenConn;
 use crate::context::Context;
+use crate::notify::commit_messages::answer_after;
 use crate::notify::pubsub::audience;
-use crate::notify::script_messages::answer_script;
-use crate::notify::{self, events, NotifyHost};
+use crate::notify::{self, NotifyHost};
 use crate::request::caller::Caller;
 
 /// The topic that a command subscribes to or leaves, with 1 or -1. SSUBSCRIBE is refused in a transaction.
@@ -36,9 +36,7 @@ pub(super) fn subscription_of(command: &Registered) -> Option<(Topic, i64)> {
 }
 
 pub fn is_publish(args: &Args) -> bool {
-    [&b"PUBLISH"[..], b"SPUBLISH"]
-        .iter()
-        .any(|it| args.at(0).eq_ignore_ascii_case(it))
+    Topic::published_by(args.at(0)).is_some()
 }
 
 /// Whether the PUBLISH commands of a transaction that uses keys can be part of its commit, which makes that a write.
@@ -125,7 +123,7 @@ pub fn as_client<H: NotifyHost, R>(host: &mut H, client: u64, step: impl FnOnce(
     result
 }
 
-/// Publishes what a part of a transaction has produced. The connection gets a reply when the messages of its scripts have arrived.
+/// Publishes what a part of a transaction has produced. The connection gets a reply when that has arrived.
 pub fn publish(
     host: &mut impl NotifyHost,
     session: &Session,
@@ -134,8 +132,8 @@ pub fn publish(
 ) {
     let target = host.cx_mut().io.target(conn, Caller::of(session), true);
     as_client(host, session.id, |host| {
-        events::publish_events(host, messages.events);
-        answer_script(host, target, b"+OK\r\n".to_vec(), &messages.of_scripts);
+        let published = (messages.events, messages.of_scripts);
+        answer_after(host, target, b"+OK\r\n".to_vec(), published);
     });
 }
 

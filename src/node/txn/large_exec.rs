@@ -82,7 +82,7 @@ fn plan_offloaded<H: TxnHost>(
             return;
         };
         let mut request = TransactionRequest::owning(line, database, target, until);
-        request.own_slots = own_slots;
+        (request.own_slots, request.has_events) = (own_slots, cluster.has_events);
         request.note_listings();
         if !request.is_blind_write() {
             request.keys = named_keys(&request.invocation());

@@ -36,6 +36,8 @@ pub(super) struct Cluster {
     pub has_untouched: bool,
     /// All nodes can report their sizes in full.
     pub has_sizes: bool,
+    /// Writes have keyspace events, which their coordinator has to put in order.
+    pub has_events: bool,
     pub protection: Protection,
 }
 
@@ -45,6 +47,9 @@ impl Cluster {
             map: cx.reader.map.clone(),
             has_untouched: cx.has(Capability::UNTOUCHED_COPIES),
             has_sizes: cx.has(Capability::KEYSPACE_SIZES),
+            has_events: cx.io.writes_publish()
+                && cx.has(Capability::MESSAGES_IN_COMMITS)
+                && !planted!(GroupsPublishParts),
             protection: protection(cx),
             may_stage: !crate::os::forces_two_phase_commit(),
         }
@@ -67,6 +72,7 @@ pub(super) fn start(
     request: &mut TransactionRequest,
 ) -> (Coordinator, Vec<Step>) {
     let cluster = Cluster::of(cx);
+    request.has_events = cluster.has_events;
     let (sealed_at, commands) = (request.sealed_at(cx), request.callers().len());
     let count = |path| cx.io.stats.count_path(path, commands);
     let may_forward = !request.is_blind_write() && sealed_at.is_none();
@@ -109,7 +115,6 @@ pub(super) fn start(
     }
     (coordinator.sealed_at, coordinator.map_version) = (sealed_at, cluster.map.version());
     (coordinator.is_run, coordinator.follows_push) = (request.is_run, request.follows_push);
-    coordinator.may_log_messages = cx.has(Capability::MESSAGES_IN_COMMITS);
     if !request.is_separable {
         coordinator.protection = cluster.protection;
     }
@@ -175,7 +180,8 @@ fn by_commands(
     if !is_run && (!cluster.may_stage || request.runs_scripts || has_many_keys(&call)) {
         return None;
     }
-    let split = split_exec(&call, |key| cx.group_of(key))?;
+    let has_events = cluster.has_events && call.command.is_write;
+    let split = split_exec(&call, has_events, |key| cx.group_of(key))?;
     let is_small =
         |(_, items): &(GroupId, OwnedArgs)| items.as_args().payload_bytes() <= STAGE_BYTES_MAX;
     let is_local = |(group, _): &(GroupId, OwnedArgs)| cx.shared.leadership.holds_current(*group);
@@ -187,7 +193,7 @@ fn by_commands(
     let participant = |(group, items)| Participant::with_effects(group, Effects::of_items(items));
     let participants = split.parts.into_iter().map(participant).collect();
     let mut coordinator = Coordinator::of_parts(id, participants, split.layout, call.caller.proto);
-    coordinator.messages = split.messages;
+    (coordinator.messages, coordinator.wants_events) = (split.messages, has_events);
     Some(coordinator)
 }
 

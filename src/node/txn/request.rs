@@ -115,6 +115,8 @@ pub struct TransactionRequest {
     pub(super) is_separable: bool,
     /// If another node has delegated it: the replica that led its group when it arrived.
     pub(super) accepted_by: Option<ReplicaId>,
+    /// Its keyspace events are published. Only a run on its keys shows them, so it is no blind write.
+    pub(super) has_events: bool,
     /// It must not run on unlocked copies.
     pub(super) needs_locks: bool,
     /// Its current attempt is an RF.EXECCONFINED.
@@ -224,6 +226,7 @@ impl TransactionRequest {
             accepted_by: None,
             // A blocked command mostly finds nothing, which locks can prove without a log entry.
             needs_locks: matches!(target.waiter, Waiter::Blocked(_)),
+            has_events: false,
             is_confined: false,
             lacks_replica: false,
             needs_whole_values: false,
@@ -338,7 +341,7 @@ impl TransactionRequest {
     }
 
     pub(super) fn is_blind_write(&self) -> bool {
-        is_blind_write(self.command, &self.args.as_args())
+        is_blind_write(self.command, &self.args.as_args()) && !self.has_events
     }
 
     /// Whether a run may show that it needs more keys.

@@ -315,7 +315,7 @@ impl Worker {
             self.cx.shared.topology.wake();
         }
         self.raft.publish_topology(&self.cx, place);
-        notify::script_messages::publish_applied(self);
+        notify::commit_messages::publish_applied(self, Some(place));
         if self.cx.groups[place].databases.is_watched() {
             let group = &mut self.cx.groups[place];
             self.blocking

@@ -24,6 +24,7 @@ pub mod node_commands;
 mod offload;
 pub(crate) mod places;
 mod positions;
+mod publishers;
 mod raft;
 mod requests;
 mod sampling;

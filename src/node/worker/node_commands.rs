@@ -79,10 +79,6 @@ impl Worker {
         if notify::catch_up::delays(self, session, call) {
             return session.run_later(call.wanted);
         }
-        if is_publish && notify::behind_commits::takes(self, session, call) {
-            self.cx.io.client_database = session.database;
-            return self.cx.io.count(command, &args, b":0\r\n", call.conn.key());
-        }
         if command.full_name == "info" {
             session.pending = Some(Pending::Info(OwnedArgs::copy_of(&args)));
             session.wants_pending = call.wanted;

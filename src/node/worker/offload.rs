@@ -32,6 +32,7 @@ impl Worker {
             || !self.host.has_lease
             || self.shared.may_hold_commands()
             || self.shared.interests.is_monitored()
+            || self.write_must_catch_up(conn)
         {
             return None;
         }

@@ -153,6 +153,12 @@ impl Worker {
                 || flags.has(Flags::RESTORES)
                 || session.is_own && command.command.name == FLUSH_ONCE
         });
+        let has_subscribers = self.shared.interests.has_subscribers();
+        if let Some(command) = command.filter(|_| has_subscribers) {
+            if self.catches_up(session, conn, command, &args(), caller) {
+                return session.run_later(true);
+            }
+        }
         let checks = checks.with_those_of(command);
         let mut wanted = true;
         if !checks.is_empty() || command.is_none() {
@@ -185,6 +191,14 @@ impl Worker {
             match rewritten(live, &shared.compression, &line) {
                 None => self.run_admitted(session, &call, prepared),
                 Some(form) => self.run_rewritten(session, call, prepared, form),
+            }
+            // Its keyspace events follow its reply.
+            if has_subscribers
+                && command.is_write
+                && session.subscribed.is_any()
+                && !command.may_wait
+            {
+                self.cx.io.outbox(conn).hold_messages();
             }
         }
     }

@@ -285,7 +285,7 @@ impl Worker {
         let Some((index, split)) = local.delayed_split() else {
             return false;
         };
-        if local.applied().0.next() != index {
+        if local.applied().0.next() != index || local.has_messages_in_flight() {
             return false;
         }
         local.begin_sorting(&split);

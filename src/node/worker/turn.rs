@@ -152,8 +152,9 @@ impl Worker {
         if self.cx.events.misses {
             notify::events::collect_misses(&mut self.cx);
         }
-        if !self.cx.io.queues.key_events.is_empty() {
-            notify::events::publish(self);
+        notify::commit_messages::publish_applied(self, None);
+        if !self.cx.io.queues.key_changes.is_empty() {
+            notify::events::report_changes(self);
         }
         if self.host.notifier.pubsub.has_batch() {
             notify::end_batch(self);
@@ -163,7 +164,7 @@ impl Worker {
         }
         self.cx.turn.has_pending_invalidations =
             !self.host.notifier.caches.is_empty() && notify::send_invalidations(self);
-        if self.host.notifier.waiting_messages.is_due() {
+        if self.host.notifier.publishers.is_due() {
             notify::behind_commits::begin_catch_up(self);
         }
         if !self.host.notifier.catch_ups.is_empty() {

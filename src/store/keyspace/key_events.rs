@@ -36,6 +36,8 @@ pub enum KeyspaceEvent {
     Emptied,
     /// It was read, but does not exist.
     Missed,
+    /// Not about a key: the place of a published message among the events.
+    Message,
     /// An event that a command reports, with its name and its class. The class is opaque to the store.
     Named {
         kind: u32,
@@ -197,6 +199,12 @@ impl Keyspace {
             events.extend(
                 late.filter(|it| matches!(it.1, Expired | FieldsExpired | EmptiedByExpiry)),
             );
+        }
+    }
+
+    pub(crate) fn discard_events(&mut self) {
+        if let Some(watched) = &mut self.watched {
+            watched.heard.events.clear();
         }
     }
 

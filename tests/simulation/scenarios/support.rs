@@ -349,6 +349,12 @@ impl TestCluster {
     }
 }
 
+/// Sends inline commands that are separated by semicolons.
+pub fn send(client: &mut TestConnection, lines: &str) {
+    let lines = lines.replace("; ", "\r\n") + "\r\n";
+    client.0.get_mut().write_all(lines.as_bytes()).unwrap();
+}
+
 /// Sends a command, and returns the lines and strings of its whole reply, separated by spaces.
 pub fn whole(connection: &mut TestConnection, words: &[&str]) -> String {
     let (mut all, mut left) = (vec![ask(connection, words)], 0);

@@ -1,22 +1,14 @@
 //! PUBLISH and SUBSCRIBE in a MULTI act as in one step with its commit.
 
-use std::io::Write;
-
 use ringfort::node::os::simulated::PLANTED_BUG;
 use ringfort_cluster::sim::Shape;
 use ringfort_commands::scripting::sha1_hex;
 
 use super::support::{
-    ask, both_ways, next_reply, sleep, whole, with, with_separate_groups, TestCluster,
+    ask, both_ways, next_reply, send, sleep, whole, with, with_separate_groups, TestCluster,
     TestConnection,
 };
 use crate::plan::MILLISECOND;
-
-/// Sends inline commands that are separated by semicolons.
-fn send(client: &mut TestConnection, lines: &str) {
-    let lines = lines.replace("; ", "\r\n") + "\r\n";
-    client.0.get_mut().write_all(lines.as_bytes()).unwrap();
-}
 
 /// The lines and strings that a client receives before the reply to a PING, without those of MULTI and the queued commands.
 fn received(client: &mut TestConnection) -> String {
@@ -154,10 +146,10 @@ fn is_a_script_overtaken() -> bool {
         let client = &mut clients[round % 3];
         send(client, &format!("{}; PING end", scripts[round % 5]));
         while next_reply(client) != "end" {}
-        // Unlike PUBLISH, a script does not catch up first.
+        // The name of its command is hidden, so this script does not catch up first.
         let second: [&[&str]; 2] = [
             &["PUBLISH", "news", "second"],
-            &["EVAL", "redis.call('PUBLISH','news','second')", "0"],
+            &["EVAL", "redis.call('PUB'..'LISH','news','second')", "0"],
         ];
         ask(&mut clients[0], second[round / 300]);
         let lines = [(); 8].map(|()| next_reply(&mut subscriber));
@@ -259,14 +251,6 @@ fn does_an_answer_pass_its_commit() -> bool {
 #[test]
 fn a_message_follows_those_of_the_commits_that_its_client_has_seen() {
     both_ways(|| assert!(!does_an_answer_pass_its_commit()));
-}
-
-#[test]
-fn a_message_that_passes_those_of_a_commit_is_found() {
-    with_separate_groups(|| {
-        PLANTED_BUG.get_or_init(|| "PublishPassesCommits");
-        assert!(does_an_answer_pass_its_commit());
-    });
 }
 
 /// Three nodes increment one key and publish, all at once. Returns whether the messages have ever had another order than the numbers.

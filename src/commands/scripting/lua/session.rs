@@ -11,7 +11,7 @@ use super::super::supervised::answers::{self, ANSWERS_SINCE};
 use super::admission::read_only;
 use super::key_checks::sees_one_group;
 use super::own_slots;
-use super::running::{own_receivers, RunningScript, Said};
+use super::running::{own_receivers, Data, RunningScript, Said};
 use crate::scripting::lua::running::not_allowed;
 
 /// What a command about the node counts for. INFO takes about as long.
@@ -141,6 +141,9 @@ fn publish(
         }
     } else {
         reply.int(0);
+    }
+    if let Data::Write(databases) = &mut running.data {
+        databases.note_message(call.database);
     }
     running.published.push(Said {
         topic,

@@ -167,29 +167,36 @@ impl Table {
 #[derive(Default)]
 pub struct Interests {
     table: RwLock<Table>,
-    is_monitored: MonitorFlag,
+    flags: Flags,
     pub(crate) activity: PublishActivity,
     /// A script or a transaction has published, on any node.
     pub(crate) commits_publish: AtomicBool,
 }
 
-/// Read for each batch of commands. It has its own cache line because every PUBLISH writes to the
+/// Read for each command. They have their own cache line because every PUBLISH writes to the
 /// table's lock.
 #[derive(Default)]
 #[repr(align(64))]
-struct MonitorFlag(AtomicBool);
+struct Flags {
+    is_monitored: AtomicBool,
+    has_subscribers: AtomicBool,
+}
 
 impl Interests {
     fn read(&self) -> RwLockReadGuard<'_, Table> {
         self.table.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes the table and keeps the MONITOR flag consistent with it.
+    /// Changes the table and keeps the flags consistent with it.
     fn update(&self, change: impl FnOnce(&mut Table)) {
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         change(&mut table);
+        let topics = [Topic::Channel, Topic::Pattern, Topic::ShardChannel];
+        let has_subscribers =
+            (topics.iter()).any(|it| !table.names[*it as usize].sources.is_empty());
+        self.flags.has_subscribers.store(has_subscribers, Relaxed);
         let is_monitored = !table.names[Topic::Commands as usize].sources.is_empty();
-        if self.is_monitored.0.swap(is_monitored, Relaxed) != is_monitored {
+        if self.flags.is_monitored.swap(is_monitored, Relaxed) != is_monitored {
             show_scripts(is_monitored);
         }
     }
@@ -197,7 +204,13 @@ impl Interests {
     /// Whether any connection in the cluster runs MONITOR.
     #[inline]
     pub fn is_monitored(&self) -> bool {
-        self.is_monitored.0.load(Relaxed)
+        self.flags.is_monitored.load(Relaxed)
+    }
+
+    /// Whether any connection in the cluster has a subscription.
+    #[inline]
+    pub fn has_subscribers(&self) -> bool {
+        self.flags.has_subscribers.load(Relaxed)
     }
 
     /// Sets a worker's subscriber count for a name.

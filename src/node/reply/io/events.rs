@@ -1,6 +1,7 @@
 //! Queues the by-products of commands until the end of the turn: key changes, keyspace events, and
 //! the commands that scripts have called.
 
+use ringfort_commands::events::{BY_EVENT, BY_KEY, EVICTED, EXPIRED, MISSED};
 use ringfort_commands::tally::{CommandTally, ScriptCall};
 use ringfort_protocol::replies::integer;
 use ringfort_protocol::Args;
@@ -34,25 +35,28 @@ pub struct MonitorQueue {
 }
 
 impl ReplyRouter {
-    /// Queues the key changes of an applied command.
-    pub(crate) fn note_key_events(&mut self, target: Option<&ReplyTo>, key_events: KeyEvents) {
+    /// Queues the key changes and events of an applied command.
+    pub(crate) fn note_key_events(&mut self, target: Option<&ReplyTo>, mut key_events: KeyEvents) {
+        self.queues.events.append(&mut key_events.events);
         let author = match target.map(|target| (target.waiter, target.author)) {
             Some((Waiter::Remote { request, .. }, _)) => ChangedBy::Request(request),
             Some((_, author @ 1..)) => ChangedBy::Client(author),
             _ => ChangedBy::Anybody,
         };
         if !key_events.is_empty() {
-            self.queues.key_events.push((author, key_events));
+            self.queues.key_changes.push((author, key_events));
         }
     }
 
     /// Queues keyspace events that do not come from a group's log.
     pub(crate) fn note_events(&mut self, events: Vec<KeyedEvent>) {
-        let key_events = KeyEvents {
-            events,
-            ..KeyEvents::default()
-        };
-        self.note_key_events(None, key_events);
+        self.queues.events.extend(events);
+    }
+
+    /// Whether writes have keyspace events of their own that are published.
+    #[inline]
+    pub(crate) fn writes_publish(&self) -> bool {
+        self.event_kinds & !(BY_KEY | BY_EVENT | EXPIRED | EVICTED | MISSED) != 0
     }
 
     /// Counts the keys that RF.EVICT or RF.REMOVE has evicted. RF.REMOVE does not know why it
@@ -60,7 +64,7 @@ impl ReplyRouter {
     pub(super) fn count_evicted(&mut self, database: u16, args: &Args, reply: &[u8]) {
         let evicted = integer(reply).unwrap_or(0) as u64;
         self.stats.count_evictions(database, evicted);
-        if self.publishes_evictions && evicted > 0 && args.at(0) == b"RF.REMOVE" {
+        if self.event_kinds != 0 && evicted > 0 && args.at(0) == b"RF.REMOVE" {
             self.note_events(vec![(database, args.at(1).into(), KeyspaceEvent::Evicted)]);
         }
     }

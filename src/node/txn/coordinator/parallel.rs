@@ -19,7 +19,9 @@ use ringfort_commands::internal::two_phase::stage_args;
 use ringfort_commands::steps::{resolve_args, Answer, Ending, Query, StageHead, StepError, STAGED};
 use ringfort_store::TransactionId;
 
-use super::{Coordinator, CoordinatorAction, Protection, Protocol, Stage, Step, QUERIES_MAX};
+use super::{
+    Coordinator, CoordinatorAction, Protection, Protocol, Stage, Step, QUERIES_MAX, STAGE_BYTES_MAX,
+};
 
 /// See [`Coordinator::releases_readers`].
 const STAGED_READERS_MAX: usize = 2;
@@ -105,7 +107,10 @@ impl Coordinator {
         self.participants.retain(|it| {
             it.is_locked || !it.effects.is_empty() || self.protocol != Protocol::Parallel
         });
-        self.pass_messages_to_sole_participant();
+        if self.participants.len() == 1 && self.sealed_at.is_none() && self.layout.is_none() {
+            let room = STAGE_BYTES_MAX.saturating_sub(self.participants[0].effects.payload_bytes());
+            self.pass_messages_to(0, room);
+        }
         self.keep_shares();
         let (id, all) = (self.id, &self.participants);
         let mut head = StageHead {
@@ -115,7 +120,8 @@ impl Coordinator {
             is_run: self.is_run,
             follows_push: self.follows_push,
             awaits_sync: self.protection == Protection::Syncs,
-            publishes: !self.messages.is_empty(),
+            publishes: self.publishes(),
+            wants_events: self.wants_events,
             wants_replies: self.layout.is_some(),
             participants: all.iter().map(|it| it.group.0).collect(),
         };
@@ -207,7 +213,10 @@ impl Coordinator {
         }
         if let Some((layout, proto)) = &self.layout {
             match layout.join(&replies, *proto) {
-                Some(reply) => self.reply = reply,
+                Some(reply) => {
+                    self.reply = reply;
+                    self.add_events();
+                }
                 None if self.sealed_at.is_some() => return self.give_up(CoordinatorAction::Retry),
                 // A group has finished the transaction by itself, and its replies are gone.
                 None => self.action = Some(CoordinatorAction::Unknown),

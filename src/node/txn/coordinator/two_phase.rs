@@ -22,6 +22,9 @@ use ringfort_store::TransactionId;
 
 use super::{Coordinator, CoordinatorAction, Protocol, Stage, Step, QUERIES_MAX};
 
+/// The decider's entry takes messages up to this size, which is also the limit for those of a script.
+const LOGGED_MESSAGES_BYTES_MAX: usize = 64 << 20;
+
 impl Coordinator {
     /// Takes over a transaction that `group` has prepared. The query forces `decider` to decide.
     pub fn in_doubt(id: TransactionId, decider: GroupId, group: GroupId) -> (Self, Vec<Step>) {
@@ -136,6 +139,7 @@ impl Coordinator {
             self.participants.iter().enumerate().all(is_settled),
             "invariant 17: the others have prepared or confirmed their locks"
         );
+        self.pass_messages_to(self.decider, LOGGED_MESSAGES_BYTES_MAX);
         let effects = std::mem::take(&mut self.participants[self.decider].effects);
         let prepared = self.participants.iter().filter(|it| it.is_prepared);
         let others: Vec<u32> = prepared.map(|it| it.group.0).collect();

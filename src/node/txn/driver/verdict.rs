@@ -36,7 +36,7 @@ pub(super) fn after_abort(
         failed: Some((request, reply.to_vec())),
         retried: None,
     };
-    let (now, coordinator) = (cx.monotonic(), &attempt.coordinator);
+    let coordinator = &attempt.coordinator;
     let failed = coordinator.participants.iter().filter(|it| it.has_failed);
     let failed: Vec<GroupId> = failed.map(|it| it.group).collect();
     let is_hit = |it: &TransactionRequest| {
@@ -48,12 +48,7 @@ pub(super) fn after_abort(
         CoordinatorAction::Settled => {
             return fail_members(request, SKIPPED.to_vec(), |it| it.seal_tag().is_some());
         }
-        CoordinatorAction::Unknown => return fail(request, UNKNOWN),
-        CoordinatorAction::RetryIfRecent
-            if now.since(attempt.commit_sent_at) >= timers::OUTCOME_KNOWN =>
-        {
-            return fail(request, UNKNOWN);
-        }
+        _ if is_unknown(cx, attempt, &action) => return fail(request, UNKNOWN),
         CoordinatorAction::Watched => {
             let mut reply = Vec::new();
             Reply::new(&mut reply, request.target.proto).null_array();
@@ -160,4 +155,15 @@ pub(super) fn respond(host: &mut impl TxnHost, mut request: TransactionRequest, 
     if let Some(next) = next {
         begin(host, next);
     }
+}
+
+/// Whether an attempt that has ended with `action` may have committed.
+pub(super) fn is_unknown(
+    cx: &Context,
+    attempt: &RunningTransaction,
+    action: &CoordinatorAction,
+) -> bool {
+    let is_recent = || cx.monotonic().since(attempt.commit_sent_at) < timers::OUTCOME_KNOWN;
+    *action == CoordinatorAction::Unknown
+        || *action == CoordinatorAction::RetryIfRecent && !is_recent()
 }

@@ -53,6 +53,7 @@ fn value_after_recovery(is_two_phase: bool, began_at: u64, restarted_at: u64) ->
         is_run: false,
         follows_push: false,
         publishes: false,
+        wants_events: false,
         awaits_sync: false,
         wants_replies: false,
         participants: [0, 1].into_iter().collect(),

@@ -84,7 +84,8 @@ impl Outgoing {
     }
 
     pub fn unattended(&self) -> usize {
-        let is_unattended = |it: &&Batch| it.is_closed && it.replies.is_empty();
+        let has_client = |it: &Confirmation| it.0.waiter.client().is_some();
+        let is_unattended = |it: &&Batch| it.is_closed && !it.replies.iter().any(has_client);
         self.batches.iter().filter(is_unattended).count()
     }
 
