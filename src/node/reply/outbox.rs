@@ -1,6 +1,8 @@
 //! The replies of one connection, in request order. Knows no sockets: the server writes
 //! [`Outbox::backlog`] and then [`Outbox::out`].
 
+use std::collections::VecDeque;
+
 use ringfort_protocol::replies::ReplyReader;
 use ringfort_store::word;
 
@@ -105,8 +107,9 @@ pub struct Outbox {
     large_bytes: usize,
     /// Push messages wait for all replies before this sequence number.
     held_until: u64,
-    /// The push messages that wait.
-    held: Vec<u8>,
+    /// The push messages that wait, by the value that `held_until` had when they arrived.
+    held: VecDeque<(u64, Vec<u8>)>,
+    held_bytes: usize,
     /// The previous content of `out`, while replies are being collected.
     set_aside: Option<Vec<u8>>,
     /// A reply is being composed from several others, none of which has been sent.
@@ -169,9 +172,12 @@ impl Outbox {
 
     /// Drops the held push messages that `keeps` refuses.
     pub(crate) fn retain_messages(&mut self, keeps: impl Fn(&[u8]) -> bool) {
-        let mut reader = ReplyReader::new(&self.held);
-        let kept = std::iter::from_fn(|| reader.value()).filter(|it| keeps(it));
-        self.held = Vec::from_iter(kept).concat();
+        for (_, messages) in &mut self.held {
+            let mut reader = ReplyReader::new(messages);
+            let kept = std::iter::from_fn(|| reader.value()).filter(|it| keeps(it));
+            *messages = Vec::from_iter(kept).concat();
+        }
+        self.held_bytes = self.held.iter().map(|it| it.1.len()).sum();
     }
 
     /// The sequence number that the next reservation will get.
@@ -272,9 +278,13 @@ impl Outbox {
         if let Some(set_aside) = self.set_aside.as_mut().filter(|_| !self.keeps_messages) {
             return set_aside.extend_from_slice(message);
         }
-        match self.holds_messages() {
-            true => self.held.extend_from_slice(message),
-            false => self.out.extend_from_slice(message),
+        if !self.holds_messages() {
+            return self.out.extend_from_slice(message);
+        }
+        self.held_bytes += message.len();
+        match self.held.back_mut().filter(|it| it.0 == self.held_until) {
+            Some((_, messages)) => messages.extend_from_slice(message),
+            None => self.held.push_back((self.held_until, message.into())),
         }
     }
 
@@ -293,23 +303,31 @@ impl Outbox {
     }
 
     fn holds_messages(&self) -> bool {
-        let is_before = || self.head + (self.answered as u64) < self.held_until;
+        self.holds(self.held_until)
+    }
+
+    fn holds(&self, until: u64) -> bool {
+        let is_before = || self.head + (self.answered as u64) < until;
         self.keeps_messages || self.is_waiting() && is_before()
     }
 
-    /// Releases held messages as early as possible, because later replies may take long (BLPOP).
+    /// Releases held messages as early as possible, because later replies may take long (BLPOP), or never cease.
     #[cold]
     fn release_messages(&mut self) {
-        if !self.holds_messages() {
-            self.out.append(&mut self.held);
-            self.held = Vec::new();
+        let due = self.held.partition_point(|it| !self.holds(it.0));
+        for (_, mut messages) in self.held.drain(..due) {
+            self.held_bytes -= messages.len();
+            self.out.append(&mut messages);
+        }
+        if self.held.is_empty() {
+            self.held = VecDeque::new();
         }
     }
 
     /// Unsent bytes, including held messages and replies that wait for an earlier one.
     #[inline]
     pub fn unsent_bytes(&self) -> usize {
-        self.backlog.bytes() + self.out.len() + self.held.len() + self.large_bytes
+        self.backlog.bytes() + self.out.len() + self.held_bytes + self.large_bytes
     }
 
     /// Reserves the next position.
@@ -599,6 +617,25 @@ mod tests {
         assert_eq!(outbox.waiting(), 1, "messages take no slots");
         outbox.fill(blpop, b"element");
         assert!(!outbox.is_waiting());
+    }
+
+    /// A subscriber that always had a publishing command in flight got no message.
+    #[test]
+    fn a_message_waits_only_for_the_commands_before_it() {
+        let mut outbox = Outbox::default();
+        let replies = [b"a ", b"b "].map(|message| {
+            let reply = outbox.reserve(true);
+            outbox.hold_messages();
+            outbox.push(message);
+            reply
+        });
+        outbox.fill(replies[0], b"1 ");
+        assert_eq!((&outbox.out[..], outbox.unsent_bytes()), (&b"1 a "[..], 6));
+        outbox.fill(replies[1], b"2 ");
+        assert_eq!(
+            (&outbox.out[..], outbox.unsent_bytes()),
+            (&b"1 a 2 b "[..], 8)
+        );
     }
 
     #[test]

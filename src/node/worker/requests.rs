@@ -195,6 +195,7 @@ impl Worker {
             // Its keyspace events follow its reply.
             if has_subscribers
                 && command.is_write
+                && self.cx.io.writes_publish()
                 && session.subscribed.is_any()
                 && !command.may_wait
             {
